@@ -120,6 +120,24 @@ impl ManagerState {
         }
     }
 
+    /// Reports that the broker `id` has fetched the metadata. Call this only for a sender that may
+    /// also send that broker's heartbeats, and not for a voter.
+    ///
+    /// A stock broker sends no heartbeats while it loads its logs, but continues to fetch. An
+    /// unclean election then waits for that broker instead of electing a replica on a new disk. A
+    /// fetch never extends a session or a lease. The call is optional if all brokers are built on
+    /// `quorate-broker`, which continues its heartbeats.
+    pub fn on_metadata_fetch(&mut self, image: &MetadataImage, id: NodeId, now: MonoTime) {
+        let Some(broker) =
+            image.broker(id).filter(|broker| broker.fenced && broker.worker.is_none())
+        else {
+            return;
+        };
+        let has_lost_session =
+            self.sessions.get(id).is_some_and(|session| session.fence_reason.is_some());
+        self.reported_logs.on_metadata_fetch(now, broker, has_lost_session);
+    }
+
     /// Reports a heartbeat that expired in the queue. That heartbeat still extends the session and
     /// reports the applied offset, so an overloaded controller does not fence live brokers.
     pub fn on_heartbeat_expired(

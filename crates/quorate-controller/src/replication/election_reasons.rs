@@ -45,14 +45,18 @@ pub fn explain_missing_leader(
     let partition = &image.topics().partition(id).filter(|partition| partition.leader.is_none())?;
     let active = ActiveBrokers::new(image, managers, now);
     let recovery = UncleanRecovery { active, id, partition, timeout };
-    let complete = Vec::from_iter(recovery.complete_replicas());
+    // Without ELR, the last leader stays in the ISR even after an operator has unregistered it.
+    let is_registered = |node: &NodeId| image.broker(*node).is_some();
+    let complete: Vec<NodeId> = recovery.complete_replicas().filter(is_registered).collect();
     let are_all_empty = recovery.replicas().all(|node| partition.is_presumed_empty(node));
 
     let wait = |what: String| (format!("waits for {what}"), false);
     let refer = |why: &str| (format!("needs an operator, because {why}"), true);
     let (reason, needs_operator) = match (recovery.decide(false), recovery.last_leader()) {
         (RecoveryDecision::Elect(_), _) => return None,
-        _ if !complete.is_empty() => {
+        (RecoveryDecision::WaitForCompleteReplica | RecoveryDecision::CannotCompare, _)
+            if !complete.is_empty() =>
+        {
             wait(format!("a complete log on {}", name_brokers(&complete, "or")))
         }
         (_, Some(leader)) if image.broker(leader).is_none() => {
@@ -104,12 +108,24 @@ fn name_brokers(nodes: &[NodeId], conjunction: &str) -> String {
 fn describe_replicas(recovery: UncleanRecovery<'_>) -> String {
     let describe = |node| match recovery.candidate_log(node) {
         Some(log) => format!("{node} {log}"),
-        None if recovery.active.get(node).is_none() => format!("{node} is not active"),
+        None if recovery.active.get(node).is_none() => describe_inactive_replica(recovery, node),
         None if recovery.partition.is_presumed_empty(node) => format!("{node} is presumed empty"),
         None if recovery.is_available(node) => format!("{node} may have data"),
         None => format!("{node} is in an offline directory"),
     };
     format!("replica {}", Vec::from_iter(recovery.replicas().map(describe)).join(", "))
+}
+
+fn describe_inactive_replica(recovery: UncleanRecovery<'_>, node: NodeId) -> String {
+    if !recovery.is_running(node) || recovery.active.image.broker(node).is_none() {
+        return format!("{node} is not active");
+    }
+
+    // A broker that starts and a broker that is sick both ask to stay fenced.
+    match recovery.reported_log(node) {
+        Some(log) => format!("{node} is starting or sick and {log}"),
+        None => format!("{node} is starting or sick and has not reported its log"),
+    }
 }
 
 /// Limits the rate of the warnings about unclean elections.

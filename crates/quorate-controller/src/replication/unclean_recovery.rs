@@ -23,12 +23,15 @@
 //!    another replica is starting.
 //! 6. **If a replica cannot report, no logs are compared.** The [election](super::election) then
 //!    follows Kafka's rules, except for replicas that are presumed empty.
+//! 7. **No rule waits for a replica whose reported log the winner contains.** For example, a broker
+//!    that has asked to be fenced can report for hours without being able to lead. A winner that is
+//!    presumed empty proves nothing, because it may hold only the end of its old log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_metadata::__private::SelectionPosition;
-use quorate_metadata::{MetadataImage, NodeList, Partition, PartitionId};
+use quorate_metadata::{BrokerRegistration, MetadataImage, NodeList, Partition, PartitionId};
 use quorate_protocol::extensions::{Extension, LogReport, LogReports, WorkerRegistration};
 use quorate_protocol::messages::BrokerHeartbeatRequest;
 use quorate_protocol::records::MetadataRecord;
@@ -68,6 +71,8 @@ struct ReportingBroker {
     /// Assumed until the first heartbeat.
     can_report: bool,
     is_stopped: bool,
+    /// Whether its last heartbeat has asked to be unfenced.
+    is_unfencing: bool,
     first_contact: MonoTime,
     last_contact: MonoTime,
 }
@@ -126,6 +131,7 @@ impl ReportedLogs {
         let broker_epoch = BrokerEpoch(request.broker_epoch);
         let sender = self.record_contact(now, broker, broker_epoch);
         sender.is_stopped = request.want_shut_down;
+        sender.is_unfencing = is_fenced && !request.want_fence;
 
         // After a failover, elections may have waited for this broker's reports in vain.
         let was_awaited = std::mem::replace(&mut sender.can_report, reports.is_some());
@@ -147,6 +153,25 @@ impl ReportedLogs {
                     .as_ref()
                     .map(|epochs| LogEpochs::from_wire(report.start, epochs)),
             });
+        }
+    }
+
+    /// Counts a fetch of the metadata as a sign of life of a fenced broker that has not stopped.
+    /// `has_lost_session` says whether this controller has fenced the broker.
+    pub(crate) fn on_metadata_fetch(
+        &mut self,
+        now: MonoTime,
+        broker: &BrokerRegistration,
+        has_lost_session: bool,
+    ) {
+        // A process that hangs or shuts down can still fetch, but will never lead. The registration
+        // may also be older than the entry, because the caller's image can lag.
+        let may_be_starting = match self.brokers.get(&broker.id) {
+            Some(known) => known.epoch == broker.epoch && !known.is_stopped,
+            None => !has_lost_session && !broker.in_controlled_shutdown,
+        };
+        if may_be_starting {
+            self.record_contact(now, broker.id, broker.epoch);
         }
     }
 
@@ -200,6 +225,7 @@ impl ReportedLogs {
             epoch,
             can_report: true,
             is_stopped: false,
+            is_unfencing: false,
             first_contact: now,
             last_contact: now,
         };
@@ -258,7 +284,11 @@ impl<'a> UncleanRecovery<'a> {
         {
             return RecoveryDecision::CannotCompare;
         }
-        if !is_forced && self.complete_replicas().next().is_some() {
+
+        let best = self.most_complete_log();
+        let may_have_more =
+            |node: &NodeId| !best.is_some_and(|best| self.is_contained_in(*node, best));
+        if !is_forced && self.complete_replicas().any(|node| may_have_more(&node)) {
             return RecoveryDecision::WaitForCompleteReplica;
         }
 
@@ -266,8 +296,8 @@ impl<'a> UncleanRecovery<'a> {
             if is_forced { self.delays_forced_election(*node) } else { !self.can_skip(*node) }
         };
         let missing = self.replicas().filter(|node| self.candidate_log(*node).is_none());
-        let awaited: NodeList = missing.filter(is_awaited).collect();
-        match self.most_complete_log() {
+        let awaited: NodeList = missing.filter(may_have_more).filter(is_awaited).collect();
+        match best {
             Some((winner, log)) if awaited.is_empty() => {
                 if !is_forced && self.needs_operator(log) {
                     return RecoveryDecision::Diverged;
@@ -330,6 +360,19 @@ impl<'a> UncleanRecovery<'a> {
         self.candidates()
             .rev()
             .max_by_key(|(node, log)| log.rank(of_last_leader, self.active.is_marked(*node)))
+    }
+
+    /// Rule 7, for a replica that cannot lead now.
+    fn is_contained_in(self, node: NodeId, (winner, winner_log): (NodeId, &LogEpochs)) -> bool {
+        // The heartbeat that brings a report often unfences its broker too. That replica may then
+        // win a clean election, or be the preferred one.
+        let is_unfencing = self.logs().brokers.get(&node).is_some_and(|broker| broker.is_unfencing);
+        if self.is_available(node) || (is_unfencing && self.is_running(node)) {
+            return false;
+        }
+
+        !self.partition.is_presumed_empty(winner)
+            && self.reported_log(node).is_some_and(|log| winner_log.contains(log) == Some(true))
     }
 
     /// Rules 2 and 3.
@@ -412,8 +455,9 @@ impl<'a> UncleanRecovery<'a> {
         self.active.now.since(first_report.max(started_at)) < FORCED_ELECTION_TIMEOUT
     }
 
-    /// Whether the replica is online on an active broker, or its broker is starting.
-    fn is_running(self, node: NodeId) -> bool {
+    /// Whether the replica is online on an active broker, or its broker is starting or has asked
+    /// to be fenced.
+    pub fn is_running(self, node: NodeId) -> bool {
         if self.active.get(node).is_some() {
             return self.is_available(node);
         }

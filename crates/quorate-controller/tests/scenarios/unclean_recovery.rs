@@ -10,11 +10,11 @@ use quorate_protocol::extensions::{EpochEndData, Extension, LogReport, LogReport
 use quorate_protocol::messages::elect_replicas::ReplicaElection;
 use quorate_protocol::messages::update_features::FeatureUpdateKey;
 use quorate_protocol::messages::{
-    DescribeOfflinePartitionsRequest, DescribeOfflinePartitionsResponse, ElectLeadersRequest,
-    ElectLeadersResponse, ElectReplicasRequest, ElectReplicasResponse, UpdateFeaturesRequest,
-    UpdateFeaturesResponse,
+    BrokerHeartbeatRequest, DescribeOfflinePartitionsRequest, DescribeOfflinePartitionsResponse,
+    ElectLeadersRequest, ElectLeadersResponse, ElectReplicasRequest, ElectReplicasResponse,
+    UpdateFeaturesRequest, UpdateFeaturesResponse,
 };
-use quorate_types::{DirectoryId, ErrorCode, TopicId, Uuid};
+use quorate_types::{DirectoryId, ErrorCode, NodeId, TopicId, Uuid};
 
 use self::Process::{Recovering, Reports, Stock, Trimmed, WithoutLog};
 use crate::alter_partition::assign_directory;
@@ -124,6 +124,27 @@ impl Outage {
         }
     }
 
+    /// The broker wants the fence, but still reports its log.
+    fn run_while_sick(&mut self, broker: i32, process: Process, seconds: u32) {
+        for _ in 0..seconds {
+            let mut request = self.heartbeat_request(broker, process);
+            request.want_fence = true;
+            self.cluster.send_heartbeat(request);
+            self.run(1);
+        }
+    }
+
+    /// The broker fetches the metadata, but sends no heartbeats.
+    fn run_while_loading(&mut self, broker: i32, seconds: u32) {
+        for _ in 0..seconds {
+            let node = &mut self.cluster.node;
+            let image = node.state().clone();
+            let now = node.now();
+            node.soft_state_mut().managers.on_metadata_fetch(&image, NodeId(broker), now);
+            self.run(1);
+        }
+    }
+
     fn kill(&mut self, broker: i32) {
         self.running.remove(&broker);
         self.run(11);
@@ -141,6 +162,11 @@ impl Outage {
     }
 
     fn send_heartbeat(&mut self, broker: i32, process: Process) {
+        let request = self.heartbeat_request(broker, process);
+        assert_eq!(self.cluster.send_heartbeat(request).error_code, ErrorCode::None);
+    }
+
+    fn heartbeat_request(&mut self, broker: i32, process: Process) -> BrokerHeartbeatRequest {
         let leader_epoch = self.cluster.partition("t", 0).leader_epoch.0;
         let report = |epochs| LogReport {
             topic_id: self.topic.0,
@@ -164,7 +190,7 @@ impl Outage {
         if let Some(reports) = reports {
             LogReports { reports, ..Default::default() }.add_to(&mut request.unknown_tags);
         }
-        assert_eq!(self.cluster.send_heartbeat(request).error_code, ErrorCode::None);
+        request
     }
 
     fn force(&mut self) -> Option<i32> {
@@ -921,4 +947,100 @@ fn the_reports_of_an_earlier_outage_do_not_prevent_the_timeout() {
     outage.start(1, SHORT);
     outage.run(62);
     assert_eq!(outage.leader(), Some(1));
+}
+
+#[test]
+fn a_broker_that_loads_its_logs_is_awaited_until_its_fetches_end() {
+    for (does_start, has_failover) in [(true, false), (true, true), (false, false), (false, true)] {
+        let mut outage = Outage::new();
+        outage.cluster.set_topic_config("t", "unclean.leader.election.enable", "true");
+        outage.register(2, &[broker_directory(2)]);
+        outage.start_with_new_disk(1, Stock);
+        if has_failover {
+            outage.cluster.node.fail_over();
+            outage.run(2);
+        }
+        outage.run_while_loading(2, 30);
+        assert_eq!(outage.force(), None);
+
+        if does_start {
+            outage.send_heartbeat(2, Stock);
+            assert_eq!(outage.leader(), Some(2));
+        } else {
+            outage.run(12);
+            assert_eq!(outage.leader(), Some(1));
+        }
+    }
+}
+
+#[test]
+fn the_fetches_of_a_broker_that_has_stopped_delay_no_election() {
+    let cases: [fn(&mut Outage); 4] = [
+        |outage| {
+            outage.cluster.shut_down_broker(2);
+        },
+        |outage| {
+            outage.cluster.unregister_broker(2);
+        },
+        // The process hangs, but a thread still fetches.
+        |outage| outage.run_while_loading(2, 11),
+        |outage| {
+            outage.cluster.node.fail_over();
+            outage.run_while_loading(2, 11);
+        },
+    ];
+    for (index, stop) in cases.into_iter().enumerate() {
+        let mut outage = Outage::new();
+        outage.start(2, Stock);
+        outage.running.remove(&2);
+        stop(&mut outage);
+
+        outage.cluster.set_topic_config("t", "unclean.leader.election.enable", "true");
+        outage.start_with_new_disk(1, Stock);
+        outage.run_while_loading(2, 12);
+        assert_eq!(outage.leader(), Some(1), "case {index}");
+    }
+}
+
+#[test]
+fn a_sick_broker_is_awaited_only_if_its_log_may_have_more() {
+    // With a minimum ISR of 2, the sick broker is in the ELR.
+    for min_isr in ["1", "2"] {
+        for (of_sick, winner) in
+            [(LONG, Some(1)), (SHORT, Some(1)), (Reports(&[(0, 30)]), None), (Recovering, None)]
+        {
+            let mut outage = Outage::with(true, min_isr);
+            outage.cluster.unregister_broker(3);
+            outage.run_while_sick(2, of_sick, 1);
+            outage.start(1, LONG);
+            outage.run_while_sick(2, of_sick, 3);
+            assert_eq!(outage.leader(), winner, "{of_sick:?} with a minimum ISR of {min_isr}");
+        }
+    }
+}
+
+#[test]
+fn a_new_disk_does_not_end_the_wait_for_a_sick_broker() {
+    let mut outage = Outage::new();
+    outage.cluster.unregister_broker(3);
+    outage.run_while_sick(2, LONG, 1);
+    outage.start_with_new_disk(1, Trimmed(15, &[(0, 20)]));
+    outage.run_while_sick(2, LONG, 130);
+    outage.assert_offline("waits for broker 2");
+}
+
+#[test]
+fn a_sick_broker_that_cannot_report_is_named() {
+    let mut outage = Outage::new();
+    outage.start(1, LONG);
+    outage.run_while_sick(2, Recovering, 3);
+    outage.assert_offline("2 is starting or sick and has not reported its log, 3 is not active");
+}
+
+#[test]
+fn without_elr_an_unregistered_last_leader_needs_an_operator() {
+    let mut outage = Outage::with(false, "1");
+    outage.start(2, Stock);
+    outage.cluster.unregister_broker(1);
+    outage.assert_offline("needs an operator, because its last leader, broker 1, is unregistered");
 }

@@ -27,6 +27,7 @@ use quorate_types::{ErrorCode, KRaftVersion, NodeId, catch_panic};
 
 use super::authorization::Permissions;
 use super::clients::AdmittedRequest;
+use super::node_permissions::fetching_replica;
 use super::pending_requests::PendingCommand;
 use super::recovered_brokers::{broker_from_before_backup, report_fetcher_registration};
 use super::{ControllerNode, api_versions};
@@ -58,7 +59,26 @@ impl ControllerNode {
         if let Some((successor, reason)) = handover {
             self.replica.quorum.hand_over(now, successor, &reason);
         }
+        self.report_metadata_fetch(now, &admitted.request);
         self.dispatch_request(now, admitted);
+    }
+
+    /// Tells the active controller which broker fetches. The replica id has been authorized with
+    /// the request, and needs the same permission as that broker's heartbeats.
+    fn report_metadata_fetch(&mut self, now: Now, request: &Request) {
+        let fetcher = match request {
+            Request::Fetch(fetch) => fetching_replica(fetch),
+            Request::FetchSnapshot(fetch) => NodeId::from_wire(fetch.replica_id),
+            _ => None,
+        };
+
+        // The controller of a combined node fetches with the same id, whatever its broker does.
+        if let Some(id) = fetcher
+            && !self.replica.quorum.raft().voters().contains_id(id)
+            && let Some(soft) = self.replica.engine.soft_state_mut()
+        {
+            soft.managers.on_metadata_fetch(&self.published.image, id, now.mono);
+        }
     }
 
     /// Passes a request to the handler of its API.

@@ -73,8 +73,8 @@ pub struct OfflineReplica {
     pub broker_epoch: i64,
     /// Whether the broker is active, and the replica is not in an offline directory.
     pub can_lead: bool,
-    /// Whether the broker may be starting with its data. A new active controller assumes that of
-    /// each fenced broker for one session.
+    /// Whether the broker runs with its data, but is fenced because it starts or is sick. A new
+    /// active controller assumes that of each fenced broker for one session.
     pub is_starting: bool,
     /// Whether the broker is draining or demoted.
     pub is_marked: bool,
