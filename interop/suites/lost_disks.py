@@ -1,5 +1,6 @@
 """The last leader of a partition returns with a new disk, while other stock brokers have its records."""
 
+import os
 import re
 import shlex
 import shutil
@@ -121,6 +122,59 @@ class LostDisksSuite:
         self.brokers[COMPLETE].wait_until_started()
         self.start_brokers(BEHIND)
         return self.check_logs("unclean", RECORDS)
+
+    @step("with unclean elections, the intact broker loads its logs for longer than a session", needs=["start"])
+    def slow_start(self):
+        self.skip_with_kafkas_controller()
+        self.lose_disk("slow", 1)
+        self.quorate(0, "configs --topic slow --set unclean.leader.election.enable=true")
+
+        # The broker reads this file while it loads its logs, so a pipe in its place holds the start up.
+        checkpoint = self.log_dir("slow", COMPLETE) / "recovery-point-offset-checkpoint"
+        content = checkpoint.read_bytes()
+        checkpoint.unlink()
+        os.mkfifo(checkpoint)
+        self.brokers[COMPLETE].server.start().wait_for("Successfully registered", 90)
+
+        self.start_brokers(LEADER)
+        time.sleep(SESSION_SECONDS + 3)
+        self.quorum.node.server.kill()
+        self.quorum.start()
+        time.sleep(SESSION_SECONDS + 3)
+        self.quorate(1, "topics elect --execute --accept-loss", f"wait for broker {COMPLETE} if it is starting")
+
+        with checkpoint.open("wb") as pipe:
+            checkpoint.unlink()
+            checkpoint.write_bytes(content)
+            pipe.write(content)
+        self.brokers[COMPLETE].wait_until_started()
+        self.start_brokers(BEHIND)
+        return self.check_logs("slow", RECORDS)
+
+    @step("only the newest segment is rescued onto the new disk", needs=["start"])
+    def rescued_segment(self):
+        self.skip_with_kafkas_controller()
+        self.admin.create("rescued", REPLICAS, 1)
+        self.quorate(0, "configs --topic rescued --set segment.ms=1")
+        for _ in range(2):
+            self.produce("rescued", RECORDS // 2)
+        for n in (BEHIND, COMPLETE, LEADER):
+            self.brokers[n].server.terminate(60)
+
+        old = self.log_dir("rescued", LEADER) / "rescued-0"
+        kept = [max(old.glob("*.log")), old / "partition.metadata", old / "leader-epoch-checkpoint"]
+        files = {path: path.read_bytes() for path in kept}
+        self.replace_disk("rescued")
+        old.mkdir()
+        for path, content in files.items():
+            path.write_bytes(content)
+
+        self.start_brokers(*REPLICAS)
+        self.wait_for_advice()
+        self.quorate(0, "topics elect --execute", f"broker {BEHIND} wins, and has all")
+        first = min((self.log_dir("rescued", BEHIND) / "rescued-0").glob("*.log"))
+        check(int(first.stem) == 0 < int(kept[0].stem), f"the logs start with {first} and {kept[0]}")
+        return self.check_logs("rescued", RECORDS)
 
     @step("a deposed leader's longer tail does not win, with TLS, ACLs and a new controller", needs=["start"])
     def diverged(self):

@@ -2,9 +2,10 @@
 //!
 //! 1. The active controller lists the offline partitions, with the logs that brokers have reported.
 //! 2. Stock brokers report nothing, so the command [asks them](stock_logs).
-//! 3. It [proposes a winner](proposal) for each partition, and prints the proposals.
+//! 3. It [proposes a winner](proposal) for each partition, and prints the accepted ones.
 //! 4. With `--execute`, the controller elects the accepted winners. It refuses a winner if the
 //!    partition has had a leader or the winner has restarted since step 1.
+//! 5. The command prints the partitions that need the operator's decision.
 //!
 //! Each election is one record, and the command changes nothing else. It can therefore be
 //! interrupted and repeated.
@@ -38,7 +39,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 ///
 /// Shows the log of each replica, the proposed winner, and what may be lost. The other replicas
 /// truncate whatever the winner lacks, so by default only a log that is proven to contain all
-/// others is elected. The exit code is 0 only if none of the selected partitions remains offline.
+/// others is elected. The partitions that need your decision come last, with their options. The
+/// exit code is 0 only if none of the selected partitions remains offline.
 ///
 /// With ACLs, the principal needs Alter on the cluster. Stock brokers are asked for their logs,
 /// which needs Read on the topics.
@@ -94,7 +96,7 @@ impl Elect {
         let mut proposals =
             Vec::from_iter(partitions.iter().map(|partition| self.choices.propose(partition)));
         if !self.json {
-            proposals.iter().for_each(report::print_proposal);
+            report::accepted_lines(&proposals).iter().for_each(output::print_progress);
         }
 
         // Other partitions may have gone offline meanwhile, and a winner may have failed again.
@@ -108,7 +110,9 @@ impl Elect {
         if self.json {
             report::print_json(&proposals, offline);
         } else {
-            report::print_summary(&proposals, offline);
+            report::print_refusals(&proposals);
+            let lines = report::summary_lines(&proposals, offline, &self.choices);
+            lines.iter().for_each(output::print_progress);
         }
         Ok(offline == 0)
     }

@@ -1,20 +1,25 @@
 //! Chooses the winner of an offline partition, and decides whether it may be elected.
 //!
-//! 1. **The logs are ranked as the controller ranks them.**
-//! 2. **A winner is accepted if its log contains all other logs.** A log that could not be read may
-//!    contain anything.
+//! 1. **The logs are ranked as the controller ranks them.** Among logs with the same last entry,
+//!    the log that starts first wins.
+//! 2. **A winner is accepted if its log [contains](Replica::contains) all other logs.** A log that
+//!    could not be read may contain anything.
 //! 3. **The log of a broker that is given up need not be contained.** That log is still ranked,
 //!    because the broker may have returned, or may have the best log of another partition.
-//! 4. **`--accept-loss` does not cover a running replica that could not be read.** Wrong
-//!    credentials, a timeout or a slow start must not elect an empty log.
+//! 4. **`--accept-loss` covers only the logs that were read.** The operator has seen what those
+//!    lose. Wrong credentials, a timeout or a slow start must not elect an empty log.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use clap::Args;
 use quorate::protocol::messages::describe_offline_partitions::{
     ActiveBroker, OfflinePartition, OfflineReplica,
 };
+use quorate::types::Offset;
 use quorate_controller::__private::LogEpochs;
+
+use crate::remote::rebalance::join_ids;
 
 /// The losses that the operator accepts.
 #[derive(Debug, Default, Args)]
@@ -23,7 +28,8 @@ pub struct Choices {
     /// up.
     #[arg(long, value_name = "ID,…", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
     give_up: Vec<i32>,
-    /// Accept all proposed winners, even if logs have diverged or brokers are down.
+    /// Accept the proposed winners even if they lack records of the logs that were read. A log that
+    /// could not be read still needs --give-up or --winner.
     #[arg(long)]
     accept_loss: bool,
     /// Elect the replica on this broker, whatever its log lacks.
@@ -73,7 +79,7 @@ impl ComparedPartition {
                 None if state.broker_epoch < 0 => Err("the broker is unregistered"),
                 None if state.can_lead => Err("the broker has not reported it"),
                 None if active.contains_key(&state.broker_id) => Err("its directory is offline"),
-                None if state.is_starting => Err("the broker may be starting"),
+                None if state.is_starting => Err("the broker is starting or sick"),
                 None => Err("the broker is down"),
             };
             Replica { state, log: log.map_err(str::to_owned) }
@@ -89,11 +95,31 @@ impl Replica {
 
     /// Whether the election of this replica is proven to erase nothing on `other`.
     pub fn contains(&self, other: &Replica) -> bool {
-        match (&self.log, &other.log) {
-            (Ok(own), Ok(other)) => own.contains(other) == Some(true),
-            _ => self.id() == other.id(),
-        }
+        let (own, theirs) = match (&self.log, &other.log) {
+            (Ok(own), Ok(theirs)) => (own, theirs),
+            (Err(_), Ok(theirs)) => return theirs.end() == Offset::ZERO,
+            (_, Err(_)) => return self.id() == other.id(),
+        };
+
+        // Without an epoch, nothing shows that the expired records were the same as the others.
+        let is_incomparable = own.last_entry().is_none() && has_records(theirs);
+        own.contains(theirs) == Some(true) && !is_incomparable && !self.lacks_start_of(other)
     }
+
+    /// Whether `other` has records before the start of this log, which this replica may have lost.
+    ///
+    /// A late start usually means that retention has deleted those records on purpose. But a new
+    /// disk may have received only the last segments of its old log.
+    pub fn lacks_start_of(&self, other: &Replica) -> bool {
+        let (Ok(own), Ok(theirs)) = (&self.log, &other.log) else {
+            return false;
+        };
+        self.state.is_presumed_empty && has_records(theirs) && theirs.start < own.start
+    }
+}
+
+pub fn has_records(log: &LogEpochs) -> bool {
+    log.start < log.end()
 }
 
 impl Choices {
@@ -105,10 +131,42 @@ impl Choices {
             }
         };
 
-        let is_accepted =
-            self.winner.is_some() || self.accept_loss || self.is_proven(partition, winner);
+        // Rules 2 and 4.
+        let is_covered =
+            |other: &Replica| winner.contains(other) || (self.accept_loss && other.log.is_ok());
+        let is_accepted = self.winner.is_some() || self.kept_replicas(partition).all(is_covered);
         let outcome = if is_accepted { Outcome::Accepted } else { Outcome::Unproven };
         Proposal { partition, winner: Some(winner), outcome }
+    }
+
+    /// The ways to settle a partition, each with its options and the replica that they elect.
+    pub fn alternatives<'a>(&self, partition: &'a ComparedPartition) -> Vec<(String, &'a Replica)> {
+        let mut alternatives = Vec::new();
+
+        // The best of the logs that were read, with the fewest options that accept it.
+        let unread = self.kept_replicas(partition).filter(|replica| replica.log.is_err());
+        let give_up: Vec<i32> =
+            self.give_up.iter().copied().chain(unread.map(Replica::id)).collect();
+        let proposal =
+            Choices { give_up: give_up.clone(), ..Choices::default() }.propose(partition);
+        if let Some(best) = proposal.winner {
+            let mut options = Vec::new();
+            if !give_up.is_empty() {
+                options.push(format!("--give-up {}", join_ids(&give_up)));
+            }
+            if proposal.outcome == Outcome::Unproven {
+                options.push("--accept-loss".to_owned());
+            }
+            alternatives.push((options.join(" "), best));
+        }
+
+        // Another replica is worth naming only if it may have something that the best log lacks.
+        for replica in partition.replicas.iter().filter(|replica| replica.state.can_lead) {
+            if !proposal.winner.is_some_and(|best| best.contains(replica)) {
+                alternatives.push((format!("--winner {}", replica.id()), replica));
+            }
+        }
+        alternatives
     }
 
     fn choose_winner<'a>(&self, partition: &'a ComparedPartition) -> Result<&'a Replica, String> {
@@ -118,15 +176,15 @@ impl Choices {
             return named.ok_or_else(|| format!("broker {id} has no replica that can lead now"));
         }
 
-        // Rule 4.
+        // The log of a running broker is likely to arrive, so no other log is even proposed.
         let is_unread = |replica: &&Replica| {
-            replica.state.is_starting || (replica.state.can_lead && replica.log.is_err())
+            (replica.state.is_starting || replica.state.can_lead) && replica.log.is_err()
         };
         if let Some(unread) = self.kept_replicas(partition).find(is_unread) {
             return Err(format!("broker {} may run, but its log is not available", unread.id()));
         }
 
-        // The rank alone would miss that a log without epochs has expired past the others.
+        // The rank compares only the ends, and would prefer a log that has lost its start.
         let candidates = Vec::from_iter(available);
         let is_behind = |replica: &Replica| {
             candidates.iter().any(|other| other.contains(replica) && !replica.contains(other))
@@ -141,17 +199,18 @@ impl Choices {
         let logs =
             candidates.iter().filter_map(|replica| Some((*replica, replica.log.as_ref().ok()?)));
         let best = logs.rev().max_by_key(|(replica, log)| {
-            (!is_behind(replica), log.rank(of_last_leader, replica.state.is_marked))
+            (
+                !is_behind(replica),
+                log.rank(of_last_leader, false),
+                Reverse(log.start),
+                !replica.state.is_marked,
+            )
         });
         best.map(|(replica, _)| replica).ok_or_else(|| "no replica can lead now".to_owned())
     }
 
-    /// Rule 2.
-    fn is_proven(&self, partition: &ComparedPartition, winner: &Replica) -> bool {
-        self.kept_replicas(partition).all(|other| winner.contains(other))
-    }
-
-    fn kept_replicas<'a>(
+    /// The replicas that are not given up.
+    pub fn kept_replicas<'a>(
         &self,
         partition: &'a ComparedPartition,
     ) -> impl Iterator<Item = &'a Replica> {
@@ -164,39 +223,44 @@ impl Choices {
 }
 
 #[cfg(test)]
-mod tests {
-    use quorate::types::{LeaderEpoch, Offset};
+pub(super) mod tests {
+    use quorate::types::LeaderEpoch;
 
-    use self::State::{Down, Log, Starting, Unread, Unregistered};
+    use self::State::{Down, Log, Rescued, Sick, Starting, Unread, Unregistered};
     use super::*;
 
     #[derive(Debug, Clone, Copy)]
-    enum State<'a> {
+    pub enum State<'a> {
         /// The start, and the ends of the epochs, newest first.
         Log(i64, &'a [(i32, i64)]),
+        /// The same on a new disk.
+        Rescued(i64, &'a [(i32, i64)]),
+        /// The same on a broker that wants the fence.
+        Sick(i64, &'a [(i32, i64)]),
         Unread,
         Down,
         Starting,
         Unregistered,
     }
 
-    const EMPTY: State = Log(0, &[]);
-    const SHORT: State = Log(0, &[(0, 10)]);
-    const LONG: State = Log(0, &[(0, 20)]);
-    const NEWER: State = Log(0, &[(1, 12), (0, 10)]);
+    pub const EMPTY: State = Log(0, &[]);
+    pub const SHORT: State = Log(0, &[(0, 10)]);
+    pub const LONG: State = Log(0, &[(0, 20)]);
+    pub const NEWER: State = Log(0, &[(1, 12), (0, 10)]);
 
-    /// The winner among the brokers 1 to 3, and whether it is accepted. Broker 1 has led last.
-    fn propose(choices: &Choices, states: [State<'_>; 3]) -> Option<(i32, bool)> {
+    /// A partition of the topic `t` on the brokers 1 to 3. Broker 1 has led last.
+    pub fn partition(index: i32, states: [State<'_>; 3]) -> ComparedPartition {
         let replicas = (1..).zip(states).map(|(broker_id, state)| Replica {
             state: OfflineReplica {
                 broker_id,
                 broker_epoch: if matches!(state, Unregistered) { -1 } else { 7 },
-                is_starting: matches!(state, Starting),
-                can_lead: matches!(state, Log(..) | Unread),
+                is_starting: matches!(state, Starting | Sick(..)),
+                is_presumed_empty: matches!(state, Rescued(..)),
+                can_lead: matches!(state, Log(..) | Rescued(..) | Unread),
                 ..Default::default()
             },
             log: match state {
-                Log(start, ends) => Ok(LogEpochs {
+                Log(start, ends) | Rescued(start, ends) | Sick(start, ends) => Ok(LogEpochs {
                     start: Offset(start),
                     ends: ends
                         .iter()
@@ -207,8 +271,14 @@ mod tests {
             },
         });
 
-        let state = OfflinePartition { last_leader_id: 1, ..Default::default() };
-        let partition = ComparedPartition { state, replicas: replicas.collect() };
+        let state =
+            OfflinePartition { topic: "t".into(), index, last_leader_id: 1, ..Default::default() };
+        ComparedPartition { state, replicas: replicas.collect() }
+    }
+
+    /// The winner, and whether it is accepted.
+    fn propose(choices: &Choices, states: [State<'_>; 3]) -> Option<(i32, bool)> {
+        let partition = partition(0, states);
         let proposal = choices.propose(&partition);
         Some((proposal.winner?.id(), proposal.outcome == Outcome::Accepted))
     }
@@ -227,12 +297,50 @@ mod tests {
             ([EMPTY, LONG, NEWER], Some((3, false))),
             ([LONG, SHORT, NEWER], Some((1, false))),
             // An expired log keeps its offsets.
-            ([EMPTY, SHORT, Log(15, &[])], Some((3, true))),
+            ([EMPTY, SHORT, Log(15, &[(0, 15)])], Some((3, true))),
+            ([EMPTY, SHORT, Log(15, &[])], Some((2, false))),
+            ([Log(15, &[]), SHORT, SHORT], Some((1, false))),
+            ([EMPTY, SHORT, Log(10, &[])], Some((2, true))),
             ([EMPTY, NEWER, Log(15, &[(0, 15)])], Some((2, false))),
             ([EMPTY, LONG, Log(15, &[])], Some((2, true))),
             ([EMPTY, SHORT, Log(0, &many_epochs)], Some((3, false))),
+            // Only the last segment was rescued.
+            ([Rescued(15, &[(0, 20)]), SHORT, LONG], Some((3, true))),
+            ([Rescued(15, &[(0, 30)]), SHORT, LONG], Some((1, false))),
+            ([Rescued(0, &[(0, 30)]), SHORT, LONG], Some((1, true))),
+            ([Log(15, &[(0, 20)]), Log(5, &[(0, 20)]), SHORT], Some((2, true))),
+            // A sick broker has reported its log.
+            ([LONG, Sick(0, &[(0, 20)]), SHORT], Some((1, true))),
+            ([LONG, Sick(0, &[(0, 30)]), SHORT], Some((1, false))),
         ] {
             assert_eq!(propose(&Choices::default(), states), expected, "{states:?}");
+        }
+    }
+
+    #[test]
+    fn each_offered_option_elects_the_replica_that_it_names() {
+        #[derive(clap::Parser)]
+        struct Command {
+            topic: String,
+            #[command(flatten)]
+            choices: Choices,
+        }
+
+        for (states, expected) in [
+            ([EMPTY, LONG, NEWER], &["--accept-loss", "--winner 2"][..]),
+            ([Down, LONG, NEWER], &["--give-up 1 --accept-loss", "--winner 2"]),
+            ([EMPTY, Unread, Down], &["--give-up 2,3", "--winner 2"]),
+            ([Down, Down, Down], &[]),
+        ] {
+            let partition = partition(0, states);
+            let alternatives = Choices::default().alternatives(&partition);
+            assert!(alternatives.iter().map(|(options, _)| options).eq(expected), "{states:?}");
+
+            for (options, winner) in alternatives {
+                let command: Command =
+                    clap::Parser::parse_from(["elect", "t"].into_iter().chain(options.split(' ')));
+                assert_eq!(propose(&command.choices, states), Some((winner.id(), true)));
+            }
         }
     }
 
@@ -247,7 +355,9 @@ mod tests {
             (&give_up, [Down, SHORT, Down], Some((2, false))),
             (&give_up, [LONG, SHORT, NEWER], Some((1, false))),
             (&give_up, [LONG, SHORT, SHORT], Some((1, true))),
-            (&accept, [Down, LONG, NEWER], Some((3, true))),
+            (&accept, [EMPTY, LONG, NEWER], Some((3, true))),
+            (&accept, [Down, LONG, NEWER], Some((3, false))),
+            (&accept, [EMPTY, Down, Down], Some((1, false))),
             (&accept, [EMPTY, Unread, Unread], None),
             (&accept, [EMPTY, Starting, Down], None),
             (&named, [LONG, Unread, Down], Some((2, true))),

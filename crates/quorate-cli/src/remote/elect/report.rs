@@ -1,82 +1,199 @@
-//! Prints the logs, the winners, and what each election may lose.
+//! Describes the logs, the winners, and what each election may lose.
+//!
+//! The reader may be tired, and sees mainly the last lines. So the partitions that need no decision
+//! come first and are brief. The others come last, each with what to try first and with its
+//! options.
 
 use std::collections::BTreeSet;
 
 use quorate_controller::__private::LogEpochs;
 use serde_json::json;
 
-use super::proposal::{Outcome, Proposal, Replica};
-use crate::output::{print_error, print_progress, print_verdict_json};
+use super::proposal::{Choices, ComparedPartition, Outcome, Proposal, Replica, has_records};
+use crate::output::{print_error, print_verdict_json};
+use crate::remote::rebalance::join_ids;
 
-pub fn print_proposal(proposal: &Proposal<'_>) {
-    let partition = &proposal.partition.state;
-    let verdict = match (&proposal.outcome, proposal.winner.map(Replica::id)) {
-        (Outcome::Unproven, Some(id)) => format!("broker {id} is proposed, but may lack records"),
-        (_, Some(id)) if at_risk(proposal).next().is_none() => {
-            format!("broker {id} wins, and has all that the others have")
+/// Up to so many partitions are shown with the logs of all their replicas.
+const MAX_DETAILED_PARTITIONS: usize = 10;
+
+/// Describes the partitions whose winners are accepted. A loss is always shown with the logs.
+pub fn accepted_lines(proposals: &[Proposal<'_>]) -> Vec<String> {
+    let mut lossless = Vec::new();
+    let mut lossy = Vec::new();
+    for Proposal { partition, winner, outcome } in proposals {
+        let (Some(winner), Outcome::Accepted) = (winner, outcome) else { continue };
+        let start = format!("{}: broker {} wins", partition_name(partition), winner.id());
+
+        if partition.replicas.iter().all(|other| winner.contains(other)) {
+            lossless.push(format!("{start}, and has all that the others have"));
+            if proposals.len() <= MAX_DETAILED_PARTITIONS {
+                lossless.extend(replica_lines(partition, Some(winner)));
+            }
+        } else {
+            lossy.push(format!("{start}, but may lack records"));
+            lossy.extend(replica_lines(partition, Some(winner)));
         }
-        (_, Some(id)) => format!("broker {id} wins, but may lack records"),
-        (outcome, None) => format!("no winner, because {}", reason(outcome).unwrap_or_default()),
-    };
-    print_progress(format_args!("{}-{}: {verdict}", partition.topic, partition.index));
+    }
 
-    for replica in &proposal.partition.replicas {
+    // The command cannot read a disk that is gone, so no comparison covers it.
+    let electable = proposals.iter().filter(|proposal| proposal.outcome == Outcome::Accepted);
+    let missing_disks = missing_disks_line(electable.map(|proposal| proposal.partition));
+    lossless.into_iter().chain(lossy).chain(missing_disks).collect()
+}
+
+pub fn print_refusals(proposals: &[Proposal<'_>]) {
+    for Proposal { partition, outcome, .. } in proposals {
+        if let Outcome::Refused(error) = outcome {
+            print_error(format_args!("{}: {error}; repeat the command", partition_name(partition)));
+        }
+    }
+}
+
+/// Counts the elections, and describes the partitions that need a decision.
+pub fn summary_lines(proposals: &[Proposal<'_>], offline: usize, choices: &Choices) -> Vec<String> {
+    if proposals.is_empty() && offline == 0 {
+        return vec!["No selected partition is offline.".to_owned()];
+    }
+
+    let count = |outcome| proposals.iter().filter(|proposal| proposal.outcome == outcome).count();
+    let mut lines =
+        vec![format!("Elected: {}, still offline: {offline}.", count(Outcome::Elected))];
+    if let accepted @ 1.. = count(Outcome::Accepted) {
+        lines.push(format!("Add --execute to elect the winners of {accepted} of them."));
+    }
+
+    let undecided: Vec<&Proposal<'_>> = proposals
+        .iter()
+        .filter(|proposal| matches!(proposal.outcome, Outcome::Unproven | Outcome::NoWinner(_)))
+        .collect();
+    let (detailed, others) = undecided.split_at(undecided.len().min(MAX_DETAILED_PARTITIONS));
+    if !others.is_empty() {
+        let names: Vec<String> =
+            others.iter().map(|proposal| partition_name(proposal.partition)).collect();
+        lines.push(format!(
+            "{} partitions need a decision. The first {} follow. TOPIC --partition INDEX shows the others: {}.",
+            undecided.len(),
+            detailed.len(),
+            names.join(", ")
+        ));
+    }
+    for proposal in detailed {
+        lines.push(String::new());
+        lines.extend(decision_lines(proposal, choices));
+    }
+    lines
+}
+
+fn decision_lines(proposal: &Proposal<'_>, choices: &Choices) -> Vec<String> {
+    let partition = proposal.partition;
+    let situation = match proposal.winner {
+        Some(winner) => format!("broker {} is proposed, but may lack records", winner.id()),
+        None => {
+            format!("there is no winner, because {}", reason(&proposal.outcome).unwrap_or_default())
+        }
+    };
+    let mut lines = vec![format!("{} needs a decision: {situation}", partition_name(partition))];
+    lines.extend(replica_lines(partition, proposal.winner));
+
+    // First what loses nothing.
+    let is_at_risk =
+        |replica: &&Replica| !proposal.winner.is_some_and(|winner| winner.contains(replica));
+    let repairs: Vec<String> =
+        choices.kept_replicas(partition).filter(is_at_risk).filter_map(repair_advice).collect();
+    if !repairs.is_empty() {
+        lines.push(format!("  First {}. Then repeat the command.", repairs.join(", and ")));
+    }
+    lines.extend(missing_disks_line([partition].into_iter()).map(|line| format!("  {line}")));
+
+    let alternatives = choices.alternatives(partition);
+    if !alternatives.is_empty() {
+        lines.push(
+            "  To elect a replica now, copy the partition's files, and run --execute with one of these:"
+                .to_owned(),
+        );
+    }
+    for (options, winner) in alternatives {
+        let selection = format!("{} --partition {}", partition.state.topic, partition.state.index);
+        lines.push(format!("    {selection} {options}"));
+        lines.push(format!(
+            "      elects broker {}, whose log {}",
+            winner.id(),
+            winner.log.as_ref().map_or("is unknown".to_owned(), describe_log)
+        ));
+        for other in &partition.replicas {
+            lines.extend(
+                describe_loss(winner, other)
+                    .map(|loss| format!("      broker {}: {loss}", other.id())),
+            );
+        }
+    }
+    lines
+}
+
+/// What makes a replica's log readable, and lets the replica lead.
+fn repair_advice(replica: &Replica) -> Option<String> {
+    let id = replica.id();
+    if replica.state.is_starting {
+        Some(format!("wait for broker {id} if it is starting, or repair it if it is sick"))
+    } else if !replica.state.can_lead {
+        Some(format!("start broker {id} or repair its log directory"))
+    } else if replica.log.is_err() {
+        Some(format!(
+            "make the log of broker {id} readable (if a request has failed, check --broker-listener and --broker-config)"
+        ))
+    } else {
+        None
+    }
+}
+
+fn missing_disks_line<'a>(
+    partitions: impl Iterator<Item = &'a ComparedPartition>,
+) -> Option<String> {
+    let replicas = partitions.flat_map(|partition| &partition.replicas);
+    let missing = replicas
+        .filter(|replica| replica.state.is_presumed_empty || replica.state.broker_epoch < 0);
+    let brokers: BTreeSet<i32> = missing.map(Replica::id).collect();
+
+    (!brokers.is_empty()).then(|| {
+        format!(
+            "Records that only the missing disk or files of broker {} hold will be lost. If you can bring those back, do that first.",
+            join_ids(&brokers)
+        )
+    })
+}
+
+fn replica_lines(partition: &ComparedPartition, winner: Option<&Replica>) -> Vec<String> {
+    let describe = |replica: &Replica| {
         let mut line = format!("  broker {}", replica.id());
-        if replica.id() == partition.last_leader_id {
+        if replica.id() == partition.state.last_leader_id {
             line += ", the last leader";
         }
         if replica.state.is_presumed_empty {
             line += ", with a new disk or lost files";
         }
+
         line += &match &replica.log {
-            Ok(log) if replica.state.can_lead => format!(": the log {log}"),
-            Ok(log) => format!(": the log {log}, but the replica cannot lead now"),
+            Ok(log) if replica.state.can_lead => format!(": the log {}", describe_log(log)),
+            Ok(log) => format!(": the log {}, but the replica cannot lead now", describe_log(log)),
             Err(reason) => format!(": the log is unknown, because {reason}"),
         };
-        if let Some(loss) = describe_loss(proposal, replica) {
+        if let Some(loss) = winner.and_then(|winner| describe_loss(winner, replica)) {
             line += &format!("; {loss}");
         }
-        print_progress(line);
+        line
+    };
+    partition.replicas.iter().map(describe).collect()
+}
+
+fn describe_log(log: &LogEpochs) -> String {
+    match log.last_entry() {
+        Some(_) => format!("starts at offset {} and {log}", log.start),
+        None => log.to_string(),
     }
 }
 
-pub fn print_summary(proposals: &[Proposal<'_>], offline: usize) {
-    if proposals.is_empty() && offline == 0 {
-        return print_progress("No selected partition is offline.");
-    }
-
-    for Proposal { partition, outcome, .. } in proposals {
-        if let Outcome::Refused(error) = outcome {
-            let name = format!("{}-{}", partition.state.topic, partition.state.index);
-            print_error(format_args!("{name}: {error}; repeat the command"));
-        }
-    }
-
-    let with_outcome =
-        |outcome| proposals.iter().filter(move |proposal| proposal.outcome == outcome);
-    let elected = with_outcome(Outcome::Elected).count();
-    print_progress(format_args!("Elected: {elected}, still offline: {offline}."));
-
-    let accepted = with_outcome(Outcome::Accepted).count();
-    if accepted > 0 {
-        print_progress(format_args!("Add --execute to elect the winners of {accepted} of them."));
-    }
-
-    let brokers = BTreeSet::from_iter(with_outcome(Outcome::Unproven).flat_map(at_risk));
-    if !brokers.is_empty() {
-        let ids = Vec::from_iter(brokers.iter().map(i32::to_string)).join(",");
-        print_progress(format_args!(
-            "These brokers may hold records that a proposed winner lacks: {ids}. Start those that \
-             are down. To lose such records instead, add --give-up ID or --accept-loss, or \
-             choose with TOPIC --partition INDEX --winner ID."
-        ));
-    }
-    if proposals.iter().any(|proposal| proposal.winner.is_none()) {
-        print_progress(
-            "Where there is no winner, wait for the brokers. If a running broker cannot be asked, \
-             check --broker-listener and --broker-config, or add --give-up ID.",
-        );
-    }
+fn partition_name(partition: &ComparedPartition) -> String {
+    format!("{}-{}", partition.state.topic, partition.state.index)
 }
 
 pub fn print_json(proposals: &[Proposal<'_>], offline: usize) {
@@ -92,7 +209,7 @@ pub fn print_json(proposals: &[Proposal<'_>], offline: usize) {
                 "isLastLeader": replica.id() == partition.last_leader_id,
                 "isPresumedEmpty": replica.state.is_presumed_empty,
                 "lastEpoch": log.and_then(LogEpochs::last_entry).map(|(epoch, _)| epoch.0),
-                "loss": describe_loss(proposal, replica),
+                "loss": proposal.winner.and_then(|winner| describe_loss(winner, replica)),
                 "start": log.map(|log| log.start.0),
             })
         });
@@ -123,25 +240,73 @@ fn reason(outcome: &Outcome) -> Option<&str> {
     }
 }
 
-/// The brokers that may hold records which the winner lacks.
-fn at_risk(proposal: &Proposal<'_>) -> impl Iterator<Item = i32> {
-    let replicas = proposal.partition.replicas.iter();
-    replicas.filter(|replica| describe_loss(proposal, replica).is_some()).map(Replica::id)
-}
-
-fn describe_loss(proposal: &Proposal<'_>, replica: &Replica) -> Option<String> {
-    let winner = proposal.winner.filter(|winner| !winner.contains(replica))?;
+/// What the election of `winner` may erase on `replica`.
+fn describe_loss(winner: &Replica, replica: &Replica) -> Option<String> {
+    if winner.contains(replica) {
+        return None;
+    }
     let (Ok(kept), Ok(log)) = (&winner.log, &replica.log) else {
         return Some("whatever only this replica has would be lost".to_owned());
     };
+    if !has_records(log) {
+        return Some(format!(
+            "it has no records, but its offsets below {} may be used again",
+            log.end()
+        ));
+    }
 
     // Two logs are equal up to the earlier end of their last common epoch (KIP-279).
     let common_end = log.ends.iter().find_map(|(epoch, end)| {
         let (_, kept_end) = kept.ends.iter().find(|(other, _)| other == epoch)?;
         Some(*end.min(kept_end))
     });
-    Some(match common_end {
-        Some(from) => format!("its records from offset {from} on would be lost"),
-        None => "all its records may be lost".to_owned(),
-    })
+    let Some(common_end) = common_end else {
+        return Some("all its records may be lost".to_owned());
+    };
+
+    let head = winner.lacks_start_of(replica).then(|| format!("before offset {}", kept.start));
+    let tail = (common_end < log.end()).then(|| format!("from offset {common_end} on"));
+    let ranges: Vec<String> = head.into_iter().chain(tail).collect();
+    Some(format!("its records {} would be lost", ranges.join(" and ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::proposal::tests::State::{Down, Rescued};
+    use super::super::proposal::tests::{LONG, SHORT, partition};
+    use super::*;
+
+    #[test]
+    fn the_partitions_that_need_a_decision_come_last_with_their_options() {
+        let mut partitions: Vec<_> =
+            (0..100).map(|index| partition(index, [Rescued(0, &[]), SHORT, LONG])).collect();
+        partitions[7] = partition(7, [SHORT, SHORT, Down]);
+        partitions[42] = partition(42, [Rescued(15, &[(0, 30)]), SHORT, LONG]);
+
+        let choices = Choices::default();
+        let proposals: Vec<_> =
+            partitions.iter().map(|partition| choices.propose(partition)).collect();
+        let accepted = accepted_lines(&proposals);
+        assert_eq!(accepted.len(), 98 + 1);
+        assert!(
+            accepted[98].contains("only the missing disk or files of broker 1 hold will be lost")
+        );
+
+        let summary = summary_lines(&proposals, 100, &choices).join("\n");
+        let mut rest = summary.as_str();
+        for expected in [
+            "elect the winners of 98 of them",
+            "t-7 needs a decision",
+            "First start broker 3",
+            "t --partition 7 --give-up 3",
+            "t-42 needs a decision",
+            "starts at offset 15 and ends at offset 30",
+            "t --partition 42 --accept-loss",
+            "broker 3: its records before offset 15 would be lost",
+            "t --partition 42 --winner 3",
+            "broker 1: its records from offset 20 on would be lost",
+        ] {
+            rest = rest.split_once(expected).unwrap_or_else(|| panic!("{expected}:\n{summary}")).1;
+        }
+    }
 }
