@@ -78,6 +78,12 @@ pub enum BrokerInput {
     /// The broker stays registered, but leaves its ISRs and loses all leaderships, even those that
     /// no other replica can take. Clearing the request unfences the broker only if its replicas are
     /// recovered. A worker refuses the request with a warning, because it must close its shards.
+    ///
+    /// **If the storage may have lost data, neither clear the request nor shut down gracefully.**
+    /// An example is a database that has restarted without its unsynced writes. In both cases the
+    /// controller still trusts the replicas to be complete, and may elect them, so that intact
+    /// replicas truncate their logs. End the process as in a crash instead, and start it again. The
+    /// controller then stops trusting the replicas, and compares their logs with the others.
     WantFence(bool),
     /// A log directory has failed.
     DirectoryFailed(DirectoryId),

@@ -85,6 +85,10 @@ pub async fn run(args: &NodeArgs, max_level: i16, priority: u32) -> Result<()> {
             Some(response) = agent.calls.join_next() => response?,
             _ = checks.tick() => {
                 agent.report_to_primaries()?;
+
+                // Clear the request only if the database has lost nothing. If it may have lost its
+                // unsynced writes, exit without a graceful shutdown and start again. Otherwise the
+                // controller could elect this replica as a complete one.
                 BrokerInput::WantFence(args.directory.join("sick").exists())
             }
             request = agent.node.wait(agent.broker.deadline()) => {

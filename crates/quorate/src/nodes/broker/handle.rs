@@ -211,6 +211,10 @@ impl BrokerHandle {
 
     /// Sets or clears the [request to be fenced](quorate_broker::BrokerInput::WantFence), and
     /// returns at once. The [metadata](Self::watch) shows when the controller has acted.
+    ///
+    /// If the storage may have lost data meanwhile, neither clear the request nor shut down
+    /// gracefully, because the controller would still trust the replicas to be complete. Call
+    /// [`RunningBroker::crash`](crate::RunningBroker::crash), and start the broker again.
     pub fn set_want_fence(&self, is_wanted: bool) {
         self.0.messages.send(BrokerMessage::WantFence(is_wanted));
     }
