@@ -8,6 +8,7 @@ from .containers import ContainersSuite
 from .crashed_brokers import CrashedBrokersSuite
 from .crashes import CrashesSuite
 from .diverged_logs import DivergedLogsSuite
+from .drains import DrainsSuite
 from .files import FilesSuite
 from .flood import FloodSuite
 from .kubernetes import KubernetesSuite
@@ -36,5 +37,5 @@ SUITES = [
     ToolsSuite, OperatorsSuite, CrashesSuite, CrashedBrokersSuite, StaticSuite, SecuritySuite, ContainersSuite,
     RecordsSuite, RebalanceSuite, MonitoringSuite, StatusPageSuite, VerdictsSuite, FilesSuite, TortureSuite,
     AttackSuite, BatchesSuite, LinearizabilitySuite, UpgradesSuite, SiteFilesSuite, KubernetesSuite,
-    KubernetesTenantsSuite, TakeoverSuite, LostDisksSuite,
+    KubernetesTenantsSuite, TakeoverSuite, LostDisksSuite, DrainsSuite,
 ]  # fmt: skip

@@ -23,6 +23,14 @@ const SASL_MECHANISM_CONFIGS: [&str; 5] = [
 const CLUSTER_WIDE_LISTENER_CONFIGS: [&str; 3] =
     ["max.connection.creation.rate", "max.connections", "num.network.threads"];
 
+/// The limits of connections. The first two can also be set for one listener.
+const CONNECTION_LIMITS: [&str; 4] = [
+    "max.connections",
+    "max.connection.creation.rate",
+    "max.connections.per.ip",
+    "max.connections.per.ip.overrides",
+];
+
 /// Every key that a properties file can have.
 pub fn file_keys() -> impl Iterator<Item = &'static ConfigKey> {
     config_keys(Scope::Node).iter().filter(|key| !key.is_quota()).chain(config_keys(Scope::File))
@@ -74,24 +82,119 @@ pub enum DynamicScope {
     ClusterWide,
 }
 
-/// Whether a dynamic value takes effect on nodes. The controller also stores values without an
-/// effect, because only the broker that forwards a change validates them.
+/// Why nodes ignore a dynamic value. The text never contains the value, which may be a secret.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum IgnoredConfig {
+    /// The key cannot be changed at runtime.
+    #[error("nodes read it only from their properties files")]
+    ReadOnly,
+    /// The key has a dynamic synonym in another unit.
+    #[error("nodes read it only from their properties files; set {0} instead")]
+    OtherUnit(&'static str),
+    /// The key lacks the prefix of a listener.
+    #[error("it must be set for one listener of one node, with the prefix listener.name.NAME.")]
+    NotPerListener,
+    /// The key is set for the whole cluster.
+    #[error("it must be set for one node, and not for the whole cluster")]
+    NotPerBroker,
+    /// The value is not among these.
+    #[error("its value must be {0}")]
+    InvalidValue(String),
+    /// A limit of connections is 0.
+    #[error(
+        "0 does not mean unlimited, but would lock everybody out; delete the key to remove the limit"
+    )]
+    ZeroLimit,
+}
+
+/// Whether a node loads a dynamic value, and lists it in DescribeConfigs. The controller also
+/// stores other values, because only the broker that forwards a change validates them.
 pub fn dynamic_config_takes_effect(name: &str, value: &str, scope: DynamicScope) -> bool {
-    let is_valid = |key: &ConfigKey| !key.is_dynamic() || is_valid_dynamic_value(key, value);
-    if let Some(config) = node_key(name) {
-        return match config.update_mode {
-            UpdateMode::ReadOnly | UpdateMode::PerListener => false,
-            UpdateMode::PerBroker if scope == DynamicScope::ClusterWide => false,
-            _ => is_valid(config),
+    check_definition(name, value, scope).is_ok()
+}
+
+/// Checks that a node would load a dynamic value, and would then apply it. An unknown key passes,
+/// because a plugin or a newer Kafka may define it.
+///
+/// # Errors
+/// Why the value would be ignored.
+pub fn check_dynamic_config(
+    name: &str,
+    value: &str,
+    scope: DynamicScope,
+) -> Result<(), IgnoredConfig> {
+    check_definition(name, value, scope)?;
+    if config_key(Scope::File, name).is_some() {
+        return Err(IgnoredConfig::ReadOnly);
+    }
+
+    let is_host = |host: &str| {
+        let is_allowed =
+            |character: char| character.is_ascii_alphanumeric() || "-._:%".contains(character);
+        !host.is_empty() && host.chars().all(is_allowed)
+    };
+    let is_host_and_count = |pair: &str| {
+        let parts = pair.rsplit_once(':');
+        parts.is_some_and(|(host, count)| is_host(host.trim()) && java::parse_int(count).is_some())
+    };
+    let mut pairs = value.split(',').map(str::trim).filter(|pair| !pair.is_empty());
+    match strip_listener_prefix(name).unwrap_or(name) {
+        "max.connections" | "max.connection.creation.rate"
+            if java::parse_int(java::trim(value)) == Some(0) =>
+        {
+            Err(IgnoredConfig::ZeroLimit)
+        }
+        "max.connections.per.ip.overrides" if !pairs.all(is_host_and_count) => {
+            Err(IgnoredConfig::InvalidValue(
+                "a list of host:count, without brackets or ranges".to_owned(),
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks a dynamic value against the definition of its key.
+fn check_definition(name: &str, value: &str, scope: DynamicScope) -> Result<(), IgnoredConfig> {
+    let check_value = |key: &ConfigKey| {
+        if !key.is_dynamic() || is_valid_dynamic_value(key, value) {
+            return Ok(());
+        }
+        let restriction =
+            if key.config_type == ConfigType::List { ", without duplicates" } else { "" };
+        Err(IgnoredConfig::InvalidValue(key.allowed_values() + restriction))
+    };
+
+    if let Some(key) = node_key(name) {
+        return match key.update_mode {
+            UpdateMode::ReadOnly => {
+                let units = UNIT_SYNONYMS.iter().find(|units| units.contains(&name));
+                Err(units
+                    .map_or(IgnoredConfig::ReadOnly, |units| IgnoredConfig::OtherUnit(units[0])))
+            }
+            UpdateMode::PerListener => Err(IgnoredConfig::NotPerListener),
+            UpdateMode::PerBroker if scope == DynamicScope::ClusterWide => {
+                Err(IgnoredConfig::NotPerBroker)
+            }
+            _ => check_value(key),
         };
     }
 
     let Some(base) = strip_listener_prefix(name) else {
-        return true;
+        return Ok(());
     };
-    let is_allowed =
-        scope == DynamicScope::PerBroker || CLUSTER_WIDE_LISTENER_CONFIGS.contains(&base);
-    is_allowed && node_key(base).is_none_or(is_valid)
+    if scope == DynamicScope::ClusterWide && !CLUSTER_WIDE_LISTENER_CONFIGS.contains(&base) {
+        return Err(IgnoredConfig::NotPerBroker);
+    }
+    node_key(base).map_or(Ok(()), check_value)
+}
+
+/// Whether a key is a limit of connections, which controllers apply at runtime as brokers do.
+pub fn is_connection_limit(name: &str) -> bool {
+    match strip_listener_prefix(name) {
+        Some(base) => CONNECTION_LIMITS[..2].contains(&base),
+        None => CONNECTION_LIMITS.contains(&name),
+    }
 }
 
 /// Formats a node's value as the node reports it in DescribeConfigs.

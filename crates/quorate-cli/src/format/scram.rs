@@ -11,7 +11,7 @@ use quorate::sasl::{Mechanism, ScramHash};
 use quorate_runtime::os_seeded_rng;
 
 /// The default number of iterations and the allowed range.
-const DEFAULT_ITERATIONS: i32 = 4096;
+pub const DEFAULT_ITERATIONS: i32 = 4096;
 const ALLOWED_ITERATIONS: std::ops::RangeInclusive<i32> = 4096..=16_384;
 
 /// The records for the given credentials, in the given order.
@@ -34,19 +34,11 @@ pub fn scram_records(
         .collect()
 }
 
-fn parse_scram_credential(text: &str) -> anyhow::Result<UserScramCredentialRecord> {
-    let SaltedPassword { user, hash, iterations, salt, salted } = parse_salted_password(text)?;
-    let credential = hash.credential_from_salted_password(&salted, &salt, iterations);
-    Ok(UserScramCredentialRecord::new(user, hash.into(), &credential))
-}
-
-/// A user's password after the expensive step of SCRAM.
-pub struct SaltedPassword<'a> {
-    pub user: &'a str,
-    pub hash: ScramHash,
-    pub iterations: i32,
-    pub salt: Vec<u8>,
-    pub salted: Vec<u8>,
+pub fn check_iterations(iterations: i32) -> anyhow::Result<()> {
+    if !ALLOWED_ITERATIONS.contains(&iterations) {
+        bail!("iterations must be {} to {}", ALLOWED_ITERATIONS.start(), ALLOWED_ITERATIONS.end());
+    }
+    Ok(())
 }
 
 pub fn parse_mechanism(name: &str) -> anyhow::Result<ScramHash> {
@@ -56,7 +48,7 @@ pub fn parse_mechanism(name: &str) -> anyhow::Result<ScramHash> {
     }
 }
 
-pub fn parse_salted_password(text: &str) -> anyhow::Result<SaltedPassword<'_>> {
+fn parse_scram_credential(text: &str) -> anyhow::Result<UserScramCredentialRecord> {
     let (name, fields) =
         text.split_once('=').context("expected MECHANISM=[name=USER,password=PASSWORD]")?;
     let hash = parse_mechanism(name)?;
@@ -71,9 +63,7 @@ pub fn parse_salted_password(text: &str) -> anyhow::Result<SaltedPassword<'_>> {
         Some(text) => text.parse().context("iterations must be a number")?,
         None => DEFAULT_ITERATIONS,
     };
-    if !ALLOWED_ITERATIONS.contains(&iterations) {
-        bail!("iterations must be {} to {}", ALLOWED_ITERATIONS.start(), ALLOWED_ITERATIONS.end());
-    }
+    check_iterations(iterations)?;
     let salt = fields
         .remove("salt")
         .map(|text| decode_base64(text).context("salt must be base64"))
@@ -98,24 +88,27 @@ pub fn parse_salted_password(text: &str) -> anyhow::Result<SaltedPassword<'_>> {
         bail!("unknown field {unknown}");
     }
 
-    Ok(SaltedPassword { user, hash, iterations, salt, salted })
+    let credential = hash.credential_from_salted_password(&salted, &salt, iterations);
+    Ok(UserScramCredentialRecord::new(user, hash.into(), &credential))
 }
 
 /// The fields by name. Trailing commas are ignored, as in Kafka.
 fn split_fields(fields: &str) -> anyhow::Result<BTreeMap<&str, &str>> {
-    fields
-        .trim_end_matches(',')
-        .split(',')
-        .map(|field| {
-            let (name, value) =
-                field.split_once('=').context("fields must have the form NAME=VALUE")?;
-            let quoted = value.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
-            Ok((name, quoted.unwrap_or(value)))
-        })
-        .collect()
+    let mut by_name = BTreeMap::new();
+    for field in fields.trim_end_matches(',').split(',') {
+        let (name, value) =
+            field.split_once('=').context("fields must have the form NAME=VALUE")?;
+        let quoted = value.strip_prefix('"').and_then(|value| value.strip_suffix('"'));
+
+        // Kafka takes the last one, so there the password `x,name=admin` sets that of admin.
+        if by_name.insert(name, quoted.unwrap_or(value)).is_some() {
+            bail!("a field is given twice; for a password with a comma, use `quorate users set`");
+        }
+    }
+    Ok(by_name)
 }
 
-fn random_salt() -> Vec<u8> {
+pub fn random_salt() -> Vec<u8> {
     let mut rng = os_seeded_rng();
     [*rng.uuid().as_bytes(), *rng.uuid().as_bytes()].concat()
 }
@@ -137,6 +130,13 @@ mod tests {
     use base64::engine::general_purpose::STANDARD;
 
     use super::*;
+
+    #[test]
+    fn a_password_cannot_name_another_user() {
+        let error =
+            parse_scram_credential("SCRAM-SHA-256=[name=ann,password=x,name=admin]").unwrap_err();
+        assert!(error.to_string().contains("given twice"), "{error}");
+    }
 
     #[test]
     fn base64_is_decoded_like_java() {

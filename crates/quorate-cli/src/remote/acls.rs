@@ -1,15 +1,18 @@
 //! `quorate acls`: lists access control entries, and adds or removes those of topics and of the
 //! cluster.
 
+use std::net::IpAddr;
+
 use anyhow::{Context, bail};
 use clap::{ArgGroup, Args, Subcommand};
-use quorate::metadata::authorizer::CLUSTER_NAME;
+use quorate::metadata::authorizer::{CLUSTER_NAME, CidrRange};
 use quorate::metadata::{AclOperation, AclPermission, PatternType, ResourceType};
 use quorate::protocol::messages::create_acls::AclCreation;
 use quorate::protocol::messages::delete_acls::DeleteAclsFilter;
 use quorate::protocol::messages::{CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest};
 use quorate_controller::__private::acl_operation_name;
 use quorate_kafka_node::audit::resource_type_name;
+use quorate_kafka_node::controller::format_host;
 
 use super::{ClientArgs, NO_RESULT, check_error, first_retriable_error, format_table};
 use crate::output;
@@ -51,7 +54,7 @@ struct Entry {
     /// The cluster.
     #[arg(long, group = "resource")]
     cluster: bool,
-    /// The client's IP address.
+    /// The client's IP address, a range such as 10.0.0.0/8, or * for all.
     #[arg(long, default_value = "*")]
     host: String,
     /// Deny the operation instead of allowing it.
@@ -112,7 +115,13 @@ fn list(client: &ClientArgs) -> anyhow::Result<()> {
 
 impl Entry {
     fn add(&self) -> anyhow::Result<()> {
-        let request = CreateAclsRequest { creations: vec![self.to_wire()], ..Default::default() };
+        self.check_names()?;
+        let host = canonical_host(&self.host).with_context(|| {
+            format!("--host {}: ACLs match IP addresses and ranges, but no host names, brackets or ports", self.host)
+        })?;
+
+        let creations = vec![AclCreation { host, ..self.to_wire() }];
+        let request = CreateAclsRequest { creations, ..Default::default() };
         let response = self.client.send_with_retries(&request, |response| {
             first_retriable_error(response.results.iter().map(|result| result.error_code))
         })?;
@@ -123,6 +132,27 @@ impl Entry {
         Ok(())
     }
 
+    /// Kafka stores any name, but compares it letter by letter. A denial that matches nothing would
+    /// leave the access open.
+    fn check_names(&self) -> anyhow::Result<()> {
+        if let Some((kind, name)) = self.principal.split_once(':')
+            && kind.trim().eq_ignore_ascii_case("User")
+            && (kind != "User" || name != name.trim())
+        {
+            bail!("no client has the principal {:?}; write User:{}", self.principal, name.trim());
+        }
+
+        let literal = self.topic.as_deref().filter(|topic| *topic != "*");
+        if let Some(name) =
+            literal.or(self.topic_prefix.as_deref()).filter(|name| name.contains(['*', ',']))
+        {
+            bail!(
+                "no topic matches {name:?}; give one name, --topic '*' for all topics, or --topic-prefix without a *"
+            );
+        }
+        Ok(())
+    }
+
     fn remove(&self) -> anyhow::Result<()> {
         let acl = self.to_wire();
         let filter = DeleteAclsFilter {
@@ -130,24 +160,36 @@ impl Entry {
             resource_name_filter: Some(acl.resource_name),
             pattern_type_filter: acl.resource_pattern_type,
             principal_filter: Some(acl.principal),
-            host_filter: Some(acl.host),
+            host_filter: Some(acl.host.clone()),
             operation: acl.operation,
             permission_type: acl.permission_type,
             ..Default::default()
         };
-        let request = DeleteAclsRequest { filters: vec![filter], ..Default::default() };
+
+        // `add` stores the canonical form, but another tool may have stored the host as it is
+        // given.
+        let canonical = canonical_host(&acl.host).filter(|host| *host != acl.host);
+        let other =
+            canonical.map(|host| DeleteAclsFilter { host_filter: Some(host), ..filter.clone() });
+        let filters = [filter].into_iter().chain(other).collect();
+        let request = DeleteAclsRequest { filters, ..Default::default() };
         let response = self.client.send_with_retries(&request, |response| {
             first_retriable_error(response.filter_results.iter().map(|result| result.error_code))
         })?;
 
-        let result = response.filter_results.first().context(NO_RESULT)?;
-        check_error(result.error_code, &result.error_message)?;
+        let mut has_removed = false;
+        for result in &response.filter_results {
+            check_error(result.error_code, &result.error_message)?;
+            for removed in &result.matching_acls {
+                check_error(removed.error_code, &removed.error_message)?;
+                has_removed = true;
+            }
+        }
 
         // A typing error must not look like a revocation.
-        let Some(removed) = result.matching_acls.first() else {
+        if !has_removed {
             bail!("there is no such ACL; `quorate acls list` shows all");
-        };
-        check_error(removed.error_code, &removed.error_message)?;
+        }
         output::print_line("ACL removed");
         Ok(())
     }
@@ -170,6 +212,21 @@ impl Entry {
             permission_type: permission.0,
             ..Default::default()
         }
+    }
+}
+
+/// The spelling with which authorizers compare a client's address, such as `0:0:0:0:0:0:0:1` for
+/// `::1`. `None` if no client can match the text.
+fn canonical_host(text: &str) -> Option<String> {
+    if text == "*" || CidrRange::parse(text).is_some() {
+        return Some(text.to_owned());
+    }
+
+    // An IPv6 address can name its interface, as in `fe80::1%eth0`.
+    let (address, scope) = text.split_at(text.find('%').unwrap_or(text.len()));
+    match address.parse().ok()? {
+        IpAddr::V4(address) => scope.is_empty().then(|| address.to_string()),
+        IpAddr::V6(address) => Some(format_host(&address.octets())? + scope),
     }
 }
 

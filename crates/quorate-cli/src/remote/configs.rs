@@ -1,15 +1,22 @@
 //! `quorate configs`: shows and changes dynamic configurations.
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use clap::Args;
 use quorate::client::blocking::Connection;
+use quorate::metadata::balancing::is_balancing_config;
 use quorate::metadata::{ConfigKind, ConfigResource};
-use quorate::protocol::messages::describe_configs::DescribeConfigsResource;
+use quorate::protocol::messages::describe_configs::{
+    DescribeConfigsResource, DescribeConfigsResourceResult,
+};
 use quorate::protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig,
 };
 use quorate::protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
 use quorate::types::{Address, ErrorCode};
+use quorate_config::node::{
+    DynamicScope, broker_config_type, check_dynamic_config, is_connection_limit,
+};
+use quorate_config::{MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION, java};
 use serde_json::json;
 
 use super::{
@@ -17,10 +24,18 @@ use super::{
 };
 use crate::output;
 
+const PER_IP: &str = "max.connections.per.ip";
+const PER_IP_OVERRIDES: &str = "max.connections.per.ip.overrides";
+
 /// Show or change the settings of a topic, the defaults of the cluster, or a node's log levels.
 ///
-/// All changes of one command take effect together. With ACLs, the principal needs DescribeConfigs
-/// or AlterConfigs on the topic or the cluster.
+/// All changes of one command take effect together. A value that nodes would ignore is refused.
+/// Only a broker can check most of the brokers' settings, so set those with --bootstrap-server.
+///
+/// With ACLs, the principal needs DescribeConfigs or AlterConfigs on the topic or the cluster. At a
+/// controller, --node and --loggers also need Alter on the cluster, to find the node's address. To
+/// set a broker's key there while no broker runs, the principal must also be allowed to follow the
+/// metadata, for example with Read on the topic quorate:observer.
 #[derive(Debug, Args)]
 pub struct Configs {
     #[command(flatten)]
@@ -72,12 +87,18 @@ impl Configs {
         if self.set.is_empty() && self.delete.is_empty() {
             self.show(&resource)?;
         } else {
+            if resource.kind == ConfigKind::BROKER {
+                self.check_node_settings()?;
+            }
             self.alter(&resource)?;
         }
         Ok(true)
     }
 
-    fn show(&self, resource: &ConfigResource) -> anyhow::Result<()> {
+    fn describe(
+        &self,
+        resource: &ConfigResource,
+    ) -> anyhow::Result<Vec<DescribeConfigsResourceResult>> {
         let resource = DescribeConfigsResource {
             resource_type: resource.kind.0,
             resource_name: resource.name.to_string(),
@@ -90,12 +111,17 @@ impl Configs {
             None => self.client.send_with_retries(&request, |_| ErrorCode::None)?,
         };
 
-        let mut result = response.results.pop().context(NO_RESULT)?;
+        let result = response.results.pop().context(NO_RESULT)?;
         check_error(result.error_code, &result.error_message)?;
-        result.configs.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(result.configs)
+    }
+
+    fn show(&self, resource: &ConfigResource) -> anyhow::Result<()> {
+        let mut configs = self.describe(resource)?;
+        configs.sort_by(|a, b| a.name.cmp(&b.name));
 
         if self.json {
-            let configs = result.configs.iter().map(|config| {
+            let configs = configs.iter().map(|config| {
                 json!({ "name": config.name, "source": source_name(config.config_source), "value": config.value })
             });
             output::print_json(&Vec::from_iter(configs));
@@ -103,12 +129,112 @@ impl Configs {
         }
 
         let mut rows = vec![["Name", "Source", "Value"].map(str::to_owned).to_vec()];
-        for config in result.configs {
+        for config in configs {
             let missing = if config.is_sensitive { "(hidden)" } else { "–" };
             let value = config.value.unwrap_or_else(|| missing.to_owned());
             rows.push(vec![config.name, source_name(config.config_source).to_owned(), value]);
         }
         output::print_text(format_table(&rows));
+        Ok(())
+    }
+
+    /// The controller stores almost any value for nodes, as Kafka's does. A value that the nodes
+    /// ignore would still replace the valid one, so that they fall back to their files.
+    fn check_node_settings(&self) -> anyhow::Result<()> {
+        let scope =
+            if self.resource.cluster { DynamicScope::ClusterWide } else { DynamicScope::PerBroker };
+        for (name, value) in &self.set {
+            check_dynamic_config(name, value, scope)
+                .with_context(|| format!("cannot set {name}"))?;
+        }
+
+        self.check_limits_per_address()?;
+
+        let names = self.set.iter().map(|(name, _)| name.as_str());
+        if self.client.uses_controllers()
+            && let Some(name) = names.clone().find(|name| !is_checked_by_controllers(name))
+        {
+            self.check_no_broker_runs(name)?;
+        }
+
+        let is_unknown =
+            |name: &&str| broker_config_type(name).is_none() && !is_balancing_config(name);
+        for name in names.filter(is_unknown) {
+            output::print_error(format_args!(
+                "{name} is not a setting of Kafka 4.4 or of quorate, so only a plugin or a newer broker would read it"
+            ));
+        }
+        Ok(())
+    }
+
+    /// A limit of 0 for each address is valid only together with overrides. Without them,
+    /// controllers ignore the limit, and a stock broker drops all defaults of the cluster.
+    fn check_limits_per_address(&self) -> anyhow::Result<()> {
+        // `Some("")` if the command removes the key.
+        let new_value = |key: &str| {
+            let set = self.set.iter().find(|(name, _)| name == key).map(|(_, value)| value.trim());
+            set.or(self.delete.iter().any(|name| name == key).then_some(""))
+        };
+        let overrides = new_value(PER_IP_OVERRIDES);
+
+        let counts =
+            overrides.unwrap_or_default().split(',').filter_map(|pair| pair.rsplit_once(':'));
+        if counts.filter_map(|(_, count)| java::parse_int(count.trim())).any(i32::is_negative) {
+            bail!(
+                "cannot set {PER_IP_OVERRIDES}: a negative count does not mean unlimited, but bans the host"
+            );
+        }
+
+        let is_zero = |value: &str| java::parse_int(value.trim()) == Some(0);
+        let lacks_overrides = match (new_value(PER_IP), overrides) {
+            (Some(limit), _) => is_zero(limit) && overrides.is_none_or(str::is_empty),
+            (None, Some("")) if self.resource.cluster => {
+                let stored = self.describe(&ConfigResource::cluster())?;
+                stored.iter().any(|config| {
+                    config.name == PER_IP && config.value.as_deref().is_some_and(is_zero)
+                })
+            }
+            (None, _) => false,
+        };
+        if lacks_overrides {
+            bail!(
+                "{PER_IP}=0 admits only the addresses in {PER_IP_OVERRIDES}, and is invalid without them; set both \
+                 keys in one command, or delete both"
+            );
+        }
+        Ok(())
+    }
+
+    /// A stock broker checks a value against its other settings and its current state. If a stored
+    /// value fails that check when the broker starts, the broker drops all defaults of the cluster.
+    fn check_no_broker_runs(&self, name: &str) -> anyhow::Result<()> {
+        let advice = format!(
+            "only a broker can check {name}; use --bootstrap-server with the address of a broker"
+        );
+        let image = self.client.read_metadata().with_context(|| {
+            format!(
+                "{advice}. Whether any broker runs is unknown, because the metadata cannot be read"
+            )
+        })?;
+
+        let mut affected = image
+            .brokers()
+            .filter(|broker| {
+                let has_kafka_listener = broker.worker.is_none() && !broker.endpoints.is_empty();
+                has_kafka_listener && self.resource.node.is_none_or(|id| id == broker.id.0)
+            })
+            .peekable();
+        let has_brokers = affected.peek().is_some();
+        if affected.any(|broker| !broker.fenced) {
+            bail!(advice);
+        }
+
+        // The setting may be the one that keeps the brokers from starting.
+        if has_brokers {
+            output::print_error(format_args!(
+                "no running broker has checked {name}; when the brokers start, look for errors in their logs"
+            ));
+        }
         Ok(())
     }
 
@@ -157,6 +283,13 @@ impl Configs {
         let address = Address::new(node.host, node.port.try_into()?);
         Ok(Connection::open(&address.to_string(), &self.client.connection_config()?)?)
     }
+}
+
+/// Whether the controllers use a key of nodes themselves, so that it can be set without a broker.
+fn is_checked_by_controllers(name: &str) -> bool {
+    [MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION].contains(&name)
+        || name.starts_with("quorate.")
+        || is_connection_limit(name)
 }
 
 /// Where a value comes from, by Kafka's number (KIP-226).

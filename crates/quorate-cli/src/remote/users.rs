@@ -1,16 +1,24 @@
 //! `quorate users`: sets and deletes SCRAM credentials in a running cluster.
 
-use anyhow::Context;
+use std::io::{self, IsTerminal, Read};
+
+use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use quorate::protocol::messages::AlterUserScramCredentialsRequest;
 use quorate::protocol::messages::alter_user_scram_credentials::{
-    ScramCredentialDeletion, ScramCredentialUpsertion,
+    AlterUserScramCredentialsResult, ScramCredentialDeletion, ScramCredentialUpsertion,
 };
-use quorate::types::ScramMechanism;
+use quorate::sasl::{Mechanism, ScramHash};
+use quorate::types::{ErrorCode, ScramMechanism};
 
 use super::{ClientArgs, NO_RESULT, check_error, first_retriable_error};
-use crate::format::scram::{parse_mechanism, parse_salted_password};
+use crate::format::scram::{DEFAULT_ITERATIONS, check_iterations, parse_mechanism, random_salt};
 use crate::output;
+
+const ALL_HASHES: [ScramHash; 2] = [ScramHash::Sha256, ScramHash::Sha512];
+
+/// A longer input is a file that was passed by mistake.
+const MAX_PASSWORD_BYTES: u64 = 4096;
 
 /// Set and delete the passwords of SCRAM users.
 ///
@@ -23,20 +31,32 @@ pub struct Users {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Create a user, or replace its password.
+    /// Create a user, or replace its password for one mechanism.
+    ///
+    /// The command asks for the password. In a script, pass the password as one line on the
+    /// standard input.
     Set {
-        /// As for `quorate format --add-scram`: `SCRAM-SHA-256=[name=USER,password=PASSWORD]`.
-        credential: String,
-        #[command(flatten)]
-        client: ClientArgs,
-    },
-    /// Delete a user's password for one mechanism. Open connections stay logged in.
-    Delete {
         /// The user's name.
         name: String,
         /// SCRAM-SHA-256 or SCRAM-SHA-512.
-        #[arg(long)]
-        mechanism: String,
+        #[arg(long, default_value = "SCRAM-SHA-256", value_parser = parse_mechanism)]
+        mechanism: ScramHash,
+        /// How often the password is hashed, from 4096 to 16384.
+        #[arg(long, value_name = "COUNT", default_value_t = DEFAULT_ITERATIONS)]
+        iterations: i32,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Delete a user's SCRAM passwords.
+    ///
+    /// Open connections stay logged in. The user's delegation tokens stay valid, and so does a
+    /// password for PLAIN in the nodes' files.
+    Delete {
+        /// The user's name.
+        name: String,
+        /// Delete only the password for SCRAM-SHA-256 or for SCRAM-SHA-512 [default: both].
+        #[arg(long, value_parser = parse_mechanism)]
+        mechanism: Option<ScramHash>,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -45,36 +65,131 @@ enum Command {
 impl Users {
     /// Runs the subcommand.
     pub fn run(&self) -> anyhow::Result<bool> {
-        let mut request = AlterUserScramCredentialsRequest::default();
-        let (client, done) = match &self.command {
-            Command::Set { credential, client } => {
-                let password = parse_salted_password(credential)?;
-                request.upsertions.push(ScramCredentialUpsertion {
-                    name: password.user.to_owned(),
-                    mechanism: ScramMechanism::from(password.hash).0,
-                    iterations: password.iterations,
-                    salt: password.salt.into(),
-                    salted_password: password.salted.into(),
-                    ..Default::default()
-                });
-                (client, "set")
+        match &self.command {
+            Command::Set { name, mechanism, iterations, client } => {
+                set_password(client, name, *mechanism, *iterations)?;
             }
             Command::Delete { name, mechanism, client } => {
-                request.deletions.push(ScramCredentialDeletion {
-                    name: name.clone(),
-                    mechanism: ScramMechanism::from(parse_mechanism(mechanism)?).0,
-                    ..Default::default()
-                });
-                (client, "deleted")
+                delete_passwords(client, name, *mechanism)?
             }
-        };
-
-        let response = client.send_with_retries(&request, |response| {
-            first_retriable_error(response.results.iter().map(|result| result.error_code))
-        })?;
-        let result = response.results.first().context(NO_RESULT)?;
-        check_error(result.error_code, &result.error_message)?;
-        output::print_line(format_args!("password of {} {done}", result.user));
+        }
         Ok(true)
     }
+}
+
+fn set_password(
+    client: &ClientArgs,
+    name: &str,
+    hash: ScramHash,
+    iterations: i32,
+) -> anyhow::Result<()> {
+    // The syntax of `format --add-scram` would create a user whose name contains the password.
+    if name.contains("=[") {
+        bail!(
+            "give only the user's name; the command asks for the password, or reads it from the standard input"
+        );
+    }
+    check_iterations(iterations)?;
+    let password = read_password(name)?;
+
+    let salt = random_salt();
+    let upsertion = ScramCredentialUpsertion {
+        name: name.to_owned(),
+        mechanism: ScramMechanism::from(hash).0,
+        iterations,
+        salted_password: hash.pbkdf2(password.as_bytes(), &salt, iterations).into(),
+        salt: salt.into(),
+        ..Default::default()
+    };
+    let request =
+        AlterUserScramCredentialsRequest { upsertions: vec![upsertion], ..Default::default() };
+    let result = send(client, &request)?;
+    check_error(result.error_code, &result.error_message)?;
+
+    // Controllers do not describe credentials, so the command cannot tell whether there is another.
+    output::print_progress(format_args!("{} password of {name} set", mechanism_name(hash)));
+    for other in ALL_HASHES.into_iter().filter(|other| *other != hash).map(mechanism_name) {
+        output::print_progress(format_args!(
+            "If the user also has a password for {other}, that one stays valid. Replace or delete it with \
+             --mechanism {other}."
+        ));
+    }
+    Ok(())
+}
+
+/// Every user of the machine can read a process's arguments, so the password is never one.
+fn read_password(name: &str) -> anyhow::Result<String> {
+    let password =
+        if io::stdin().is_terminal() { prompt_for_password(name)? } else { read_line()? };
+    if password.is_empty() {
+        bail!("the password must not be empty");
+    }
+    Ok(password)
+}
+
+fn prompt_for_password(name: &str) -> anyhow::Result<String> {
+    let prompt =
+        |text: String| rpassword::prompt_password(text).context("cannot read the password");
+    let password = prompt(format!("New password of {}: ", output::escape_invisible(name)))?;
+    if !password.is_empty() && prompt("Repeat the password: ".to_owned())? != password {
+        bail!("the two passwords differ");
+    }
+    Ok(password)
+}
+
+/// The standard input without its line ending. Spaces are part of the password.
+fn read_line() -> anyhow::Result<String> {
+    let input = io::read_to_string(io::stdin().take(MAX_PASSWORD_BYTES + 1))
+        .context("cannot read the password from the standard input")?;
+    if input.len() as u64 > MAX_PASSWORD_BYTES || input.lines().count() > 1 {
+        bail!("the password must be one line of less than {MAX_PASSWORD_BYTES} bytes");
+    }
+    Ok(input.lines().next().unwrap_or_default().to_owned())
+}
+
+fn delete_passwords(
+    client: &ClientArgs,
+    name: &str,
+    only: Option<ScramHash>,
+) -> anyhow::Result<()> {
+    // Kafka refuses a request that names a user twice.
+    let mut has_deleted = false;
+    for hash in ALL_HASHES.into_iter().filter(|hash| only.is_none_or(|only| only == *hash)) {
+        let deletion = ScramCredentialDeletion {
+            name: name.to_owned(),
+            mechanism: ScramMechanism::from(hash).0,
+            ..Default::default()
+        };
+        let request =
+            AlterUserScramCredentialsRequest { deletions: vec![deletion], ..Default::default() };
+
+        let mechanism = mechanism_name(hash);
+        let failed = || format!("the {mechanism} password of {name} may still be valid");
+        let result = send(client, &request).with_context(failed)?;
+        if result.error_code != ErrorCode::ResourceNotFound {
+            check_error(result.error_code, &result.error_message).with_context(failed)?;
+            output::print_progress(format_args!("{mechanism} password of {name} deleted"));
+            has_deleted = true;
+        }
+    }
+
+    // A typing error must not look like a revocation.
+    if !has_deleted {
+        bail!("{name} has no {} password", only.map_or("SCRAM", mechanism_name));
+    }
+    Ok(())
+}
+
+fn send(
+    client: &ClientArgs,
+    request: &AlterUserScramCredentialsRequest,
+) -> anyhow::Result<AlterUserScramCredentialsResult> {
+    let mut response = client.send_with_retries(request, |response| {
+        first_retriable_error(response.results.iter().map(|result| result.error_code))
+    })?;
+    response.results.pop().context(NO_RESULT)
+}
+
+fn mechanism_name(hash: ScramHash) -> &'static str {
+    Mechanism::Scram(hash).name()
 }

@@ -1,8 +1,22 @@
 //! Settings, ACLs and users, without Kafka's tools.
 
+use std::io::Write;
+use std::process::{Command, Stdio};
+
+use quorate::client::ConnectionConfig;
+use quorate::client::blocking::Connection;
+use quorate::metadata::ConfigKind;
+use quorate::protocol::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig,
+};
+use quorate::protocol::messages::{ApiVersionsRequest, IncrementalAlterConfigsRequest};
+use quorate::sasl::ScramHash;
+use quorate::types::ErrorCode;
+
 use crate::audit::add_settings;
 use crate::cluster::start_broker;
-use crate::process::wait_until;
+use crate::embedded_controller::EmbeddedController;
+use crate::process::{CommandLine, wait_until};
 use crate::process_cluster::ProcessCluster;
 
 #[test]
@@ -25,6 +39,7 @@ fn the_steps_of_the_guides_work_at_the_controllers() {
         assert!(wait_until(|| run(command).0 == 0), "{:?}", run(command));
     }
 
+    let per_ip = "max.connections.per.ip";
     let acl = "--principal User:w --operation Write --topic-prefix quorate:worker:";
     for (command, expected_code, expected_text) in [
         ("configs --cluster --set min.insync.replicas=2", 0, "set"),
@@ -44,12 +59,176 @@ fn the_steps_of_the_guides_work_at_the_controllers() {
         ("acls list", 0, "Topic:quorate:worker: PREFIXED User:w * ALLOW WRITE"),
         (&format!("acls remove {acl} --deny"), 1, "no such ACL"),
         (&format!("acls remove {acl}"), 0, "removed"),
-        ("users set SCRAM-SHA-256=[name=ann,password=secret]", 0, "ann set"),
-        ("users delete ann --mechanism SCRAM-SHA-512", 1, "RESOURCE_NOT_FOUND"),
-        ("users delete ann --mechanism SCRAM-SHA-256", 0, "ann deleted"),
+        // ACLs that would match no client.
+        (&format!("acls add {acl} --deny --host localhost"), 1, "no host names"),
+        ("acls add --principal user:w --operation All --cluster --deny", 1, "write User:w"),
+        ("acls add --principal User:w --operation All --topic a* --deny", 1, "--topic-prefix"),
+        (&format!("acls add {acl} --deny --host ::1"), 0, "added"),
+        ("acls list", 0, "User:w 0:0:0:0:0:0:0:1 DENY"),
+        (&format!("acls remove {acl} --deny --host ::1"), 0, "removed"),
+        (&format!("acls add {acl} --host ::ffff:10.0.0.1"), 0, "added"),
+        (&format!("acls remove {acl} --host 10.0.0.1"), 0, "removed"),
+        // Settings that nodes would ignore, or that only a broker can check.
+        ("configs --cluster --set log.retention.ms=90d", 1, "log.retention.ms: its value must be"),
+        ("configs --cluster --set log.retention.hours=1", 1, "set log.retention.ms instead"),
+        ("configs --cluster --set quorate.shards.enable=true", 1, "properties file"),
+        ("configs --cluster --set max.connections=0", 1, "0 does not mean unlimited"),
+        ("configs --cluster --set max.connections.per.ip=0", 1, "overrides"),
+        ("configs --cluster --set max.connections.per.ip.overrides=a", 1, "host:count"),
+        ("configs --cluster --set max.connections.per.ip.overrides=10.0.0.0/8:1", 1, "ranges"),
+        ("configs --cluster --set max.connections.per.ip.overrides=::1:-1", 1, "bans the host"),
+        (
+            &format!("configs --cluster --set {per_ip}=0 --set {per_ip}.overrides=localhost:99"),
+            0,
+            "set",
+        ),
+        (&format!("configs --cluster --delete {per_ip}.overrides"), 1, "or delete both"),
+        (&format!("configs --cluster --delete {per_ip},{per_ip}.overrides"), 0, "deleted"),
+        ("configs --cluster --set num.io.threads=32", 1, "--bootstrap-server"),
+        ("configs --node 5 --set num.io.threads=32", 1, "--bootstrap-server"),
+        ("configs --cluster --delete num.io.threads", 0, "deleted"),
+        ("configs --cluster --set max.connections=500", 0, "set"),
+        ("configs --cluster --set unclean.leader.election.enable=false", 0, "set"),
+        ("configs --node 5 --set quorate.weight=50", 0, "set"),
+        ("configs --node 2 --set log.retention.mss=1", 0, "log.retention.mss is not a setting"),
         ("topics elect --execute", 0, "No selected partition is offline"),
     ] {
         let (code, text) = run(command);
         assert!(code == expected_code && text.contains(expected_text), "{command}: {code} {text}");
     }
+}
+
+#[test]
+fn a_password_comes_from_the_standard_input_and_may_contain_anything() {
+    let controller = EmbeddedController::start(|spec| spec);
+    let set = |arguments: &str, input: &str| {
+        let mut child = Command::new(env!("CARGO_BIN_EXE_quorate"))
+            .args(["users", "set", "--bootstrap-controller", &controller.address])
+            .args(arguments.split(' '))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        // A refused command reads nothing.
+        let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
+        let output = child.wait_with_output().unwrap();
+        (
+            output.status.success(),
+            String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+        )
+    };
+    let credential = |hash: ScramHash| {
+        let image = controller.node.metadata()?.image;
+        image.scram().get(hash.into(), "ann").cloned()
+    };
+
+    for (arguments, input, reason) in [
+        ("ann", "", "must not be empty"),
+        ("ann", "\n", "must not be empty"),
+        ("ann", "secret\nsecret\n", "one line"),
+        ("SCRAM-SHA-256=[name=ann,password=secret]", "x", "only the user's name"),
+    ] {
+        let (is_done, text) = set(arguments, input);
+        assert!(!is_done && text.contains(reason) && !text.contains("secret"), "{text}");
+    }
+    assert_eq!(credential(ScramHash::Sha256), None);
+
+    let password = " x,name=admin ]";
+    for (hash, option, ending, other) in [
+        (ScramHash::Sha256, "ann", "\n", "SCRAM-SHA-512"),
+        (ScramHash::Sha512, "ann --mechanism SCRAM-SHA-512", "\r\n", "SCRAM-SHA-256"),
+    ] {
+        let (is_done, text) = set(option, &format!("{password}{ending}"));
+        assert!(is_done && text.contains(&format!("for {other}, that one stays valid")), "{text}");
+
+        let stored = credential(hash).unwrap();
+        let salted = hash.pbkdf2(password.as_bytes(), &stored.salt, stored.iterations);
+        assert_eq!(
+            stored,
+            hash.credential_from_salted_password(&salted, &stored.salt, stored.iterations)
+        );
+    }
+
+    assert_eq!(controller.run("users delete ann").0, 0);
+    assert_eq!([ScramHash::Sha256, ScramHash::Sha512].map(credential), [None, None]);
+    assert_eq!(controller.run("users delete ann").0, 1);
+
+    assert!(set("ann --mechanism SCRAM-SHA-512", "x").0);
+    assert_eq!(controller.run("users delete ann --mechanism SCRAM-SHA-256").0, 1);
+    assert_eq!(controller.run("users delete ann").0, 0);
+}
+
+/// Stores settings as Kafka's tools would, which refuse nothing.
+fn store_settings(cluster: &ProcessCluster, settings: &[(&str, &str)]) {
+    let configs = settings
+        .iter()
+        .map(|(name, value)| AlterableConfig::set_or_delete(name, Some((*value).into())));
+    let resource = AlterConfigsResource {
+        resource_type: ConfigKind::BROKER.0,
+        configs: configs.collect(),
+        ..Default::default()
+    };
+    let request =
+        IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
+
+    let is_stored_by = |port: &u16| {
+        let connection =
+            Connection::open(&format!("localhost:{port}"), &ConnectionConfig::default());
+        let response = connection.and_then(|connection| connection.send(&request));
+        response.is_ok_and(|response| response.responses[0].error_code == ErrorCode::None)
+    };
+    assert!(wait_until(|| cluster.ports.iter().any(is_stored_by)));
+}
+
+#[test]
+fn a_stored_limit_of_no_connections_is_ignored() {
+    let mut cluster = ProcessCluster::new(true);
+    (1..=3).for_each(|id| cluster.start(id));
+    let zero =
+        ["max.connections", "listener.name.controller.max.connections", "max.connections.per.ip"];
+    let mut settings = zero.map(|key| (key, "0")).to_vec();
+    settings.push(("max.connection.creation.rate", "999"));
+    store_settings(&cluster, &settings);
+
+    let applied = "connection limits changed: max.connection.creation.rate=999\"";
+    assert!(wait_until(|| cluster.logs().matches(applied).count() == 3), "{}", cluster.logs());
+    for key in zero {
+        assert!(cluster.logs().contains(&format!("the stored limit {key} is ignored")), "{key}");
+    }
+    assert_eq!(cluster.run(&["configs", "--cluster", "--delete", "max.connections"]).0, Some(0));
+}
+
+#[test]
+fn a_restart_without_the_stored_limits_ends_a_lockout() {
+    let mut cluster = ProcessCluster::new(true);
+    (1..=3).for_each(|id| cluster.start(id));
+    let [limit, overrides] = ["max.connections.per.ip", "max.connections.per.ip.overrides"];
+    store_settings(&cluster, &[(limit, "0"), (overrides, "192.0.2.1:10")]);
+
+    assert!(wait_until(|| cluster.logs().matches("connection limits changed").count() == 3));
+    assert_eq!(cluster.run(&["configs", "--cluster", "--timeout", "1"]).0, Some(1));
+    assert!(wait_until(|| cluster.logs().contains("as many as max.connections.per.ip allows")));
+
+    (1..=3).for_each(|id| cluster.stop(id));
+    add_settings(&cluster, "quorate.dynamic.connection.limits.enable=false\n");
+    (1..=3).for_each(|id| cluster.start(id));
+    let warning = format!("so the stored connection limits are ignored: {limit}=0, {overrides}=");
+    assert!(wait_until(|| cluster.logs().contains(&warning)), "{}", cluster.logs());
+
+    let (code, _, errors) =
+        cluster.run(&["configs", "--cluster", "--delete", &format!("{limit},{overrides}")]);
+    assert_eq!(code, Some(0), "{errors}");
+}
+
+#[test]
+fn a_controller_without_a_quorum_reports_no_metadata_version() {
+    let mut cluster = ProcessCluster::new(true);
+    cluster.start(1);
+
+    let address = format!("localhost:{}", cluster.ports[0]);
+    let connect = || Connection::open(&address, &ConnectionConfig::default());
+    assert!(wait_until(|| connect().is_ok()));
+    let versions = connect().unwrap().send(&ApiVersionsRequest::from_quorate()).unwrap();
+    assert_eq!(versions.finalized_features, []);
 }

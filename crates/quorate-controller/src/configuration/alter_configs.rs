@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_config::MIN_INSYNC_REPLICAS;
+use quorate_config::node::{DynamicScope, check_dynamic_config};
 use quorate_engine::EarlyReturn;
 use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_metadata::balancing::{LABELS_CONFIG, WEIGHT_CONFIG, is_balancing_config};
@@ -27,6 +28,9 @@ use crate::quorum_controller::error_responses::config_resource_response;
 use crate::records::config_record;
 use crate::{ApiError, QuorumController, RequestContext};
 
+/// One request can name thousands of keys.
+const MAX_WARNINGS_PER_RESOURCE: usize = 10;
+
 /// The type and name of a resource, as in requests and responses.
 type ConfigResourceId = (i8, String);
 
@@ -39,9 +43,6 @@ pub(crate) fn incremental_alter_configs(
     authorizer: &ClientAuthorizer<'_>,
 ) -> Result<IncrementalAlterConfigsResponse, EarlyReturn> {
     let voters = proposal.other_voters().unwrap_or_default();
-    if request.validate_only {
-        proposal.set_dry_run();
-    }
 
     let id_of =
         |resource: &AlterConfigsResource| (resource.resource_type, resource.resource_name.clone());
@@ -64,7 +65,14 @@ pub(crate) fn incremental_alter_configs(
             check_config_changes(controller, image, target, &changes, existence)
         };
 
-    let responses = alter_each_resource(controller, proposal, &request.resources, id_of, validate)?;
+    let responses = alter_each_resource(
+        controller,
+        proposal,
+        &request.resources,
+        request.validate_only,
+        id_of,
+        validate,
+    )?;
     Ok(IncrementalAlterConfigsResponse { responses, ..Default::default() })
 }
 
@@ -77,9 +85,6 @@ pub(crate) fn legacy_alter_configs(
     authorizer: &ClientAuthorizer<'_>,
 ) -> Result<AlterConfigsResponse, EarlyReturn> {
     let voters = proposal.other_voters().unwrap_or_default();
-    if request.validate_only {
-        proposal.set_dry_run();
-    }
 
     let id_of =
         |resource: &LegacyResource| (resource.resource_type, resource.resource_name.clone());
@@ -102,7 +107,14 @@ pub(crate) fn legacy_alter_configs(
         Ok(values)
     };
 
-    let responses = alter_each_resource(controller, proposal, &request.resources, id_of, validate)?;
+    let responses = alter_each_resource(
+        controller,
+        proposal,
+        &request.resources,
+        request.validate_only,
+        id_of,
+        validate,
+    )?;
     Ok(AlterConfigsResponse { responses, ..Default::default() })
 }
 
@@ -151,9 +163,14 @@ fn alter_each_resource<R>(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
     resources: &[R],
+    validate_only: bool,
     id_of: impl Fn(&R) -> ConfigResourceId,
     validate: impl Fn(&MetadataImage, &R, &ConfigResource) -> Result<NewConfigValues, ApiError>,
 ) -> Result<Vec<AlterConfigsResourceResponse>, EarlyReturn> {
+    if validate_only {
+        proposal.set_dry_run();
+    }
+
     let mut occurrences: BTreeMap<ConfigResourceId, usize> = BTreeMap::new();
     for resource in resources {
         *occurrences.entry(id_of(resource)).or_default() += 1;
@@ -177,6 +194,9 @@ fn alter_each_resource<R>(
         let error = match result {
             Ok((target, values)) => {
                 write_config_records(proposal, &target, &values, &mut cleared_elrs)?;
+                if !validate_only {
+                    warn_of_ignored_values(&target, &values);
+                }
                 ApiError::from(ErrorCode::None)
             }
             Err(error) => error,
@@ -212,6 +232,30 @@ fn check_registered_values(
         }
     }
     Ok(())
+}
+
+/// Kafka's controllers store a node's value that no broker has checked, and so do ours. Whoever
+/// sets it believes that it applies.
+fn warn_of_ignored_values(target: &ConfigResource, values: &NewConfigValues) {
+    if target.kind != ConfigKind::BROKER {
+        return;
+    }
+    let (scope, owner) = match &*target.name {
+        "" => (DynamicScope::ClusterWide, "the cluster".to_owned()),
+        id => (DynamicScope::PerBroker, format!("node {id}")),
+    };
+
+    let ignored = values.iter().filter_map(|(name, value)| {
+        Some((name, check_dynamic_config(name, value.as_deref()?, scope).err()?))
+    });
+    for (name, reason) in ignored.take(MAX_WARNINGS_PER_RESOURCE) {
+        // The name of a listener is the client's text.
+        let name = name.escape_debug().to_string();
+        tracing::warn!(
+            target: "quorate.brokers",
+            "nodes ignore the stored setting {name:.200} of {owner}: {reason}"
+        );
+    }
 }
 
 fn write_config_records(

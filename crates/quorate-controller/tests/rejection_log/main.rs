@@ -10,14 +10,18 @@ use quorate_controller::{
     ApiError, ControllerCommand, ControllerConfig, QuorumController, RejectionLog,
 };
 use quorate_engine::SingleNode;
+use quorate_metadata::ConfigKind;
 use quorate_metadata::Features;
 use quorate_protocol::messages::alter_partition::{RequestPartitionData, RequestTopicData};
 use quorate_protocol::messages::broker_registration::{Feature, Listener};
 use quorate_protocol::messages::create_topics::CreatableTopic;
+use quorate_protocol::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig,
+};
 use quorate_protocol::messages::{
     AlterPartitionRequest, ApiKey, AssignReplicasToDirsRequest, BrokerHeartbeatRequest,
     BrokerRegistrationRequest, ControllerRegistrationRequest, CreateTopicsRequest,
-    ElectLeadersRequest, Request,
+    ElectLeadersRequest, IncrementalAlterConfigsRequest, Request,
 };
 use quorate_types::{ErrorCode, MonoTime, NodeId, Rng};
 
@@ -287,4 +291,28 @@ fn forced_elections_are_logged_also_during_a_recovery_and_clean_elections_are_no
         }
     });
     assert_lines_contain(&lines, &["1 leads, because an operator", "0 leads, because an operator"]);
+}
+
+#[test]
+fn a_stored_setting_that_nodes_ignore_is_logged_without_its_value() {
+    let lines = log_lines(|| {
+        let mut node = SingleNode::new(QuorumController::new("test", Default::default()), 1);
+        for (value, validate_only) in [("1000", false), ("secret", true), ("secret", false)] {
+            let resource = AlterConfigsResource {
+                resource_type: ConfigKind::BROKER.0,
+                configs: vec![AlterableConfig::set_or_delete(
+                    "log.retention.ms",
+                    Some(value.into()),
+                )],
+                ..Default::default()
+            };
+            let resources = vec![resource];
+            send(
+                &mut node,
+                IncrementalAlterConfigsRequest { resources, validate_only, ..Default::default() },
+            );
+        }
+    });
+    assert_lines_contain(&lines, &["nodes ignore the stored setting log.retention.ms"]);
+    assert!(!lines[0].contains("secret"), "{lines:?}");
 }

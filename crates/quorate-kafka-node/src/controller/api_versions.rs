@@ -2,7 +2,7 @@
 
 use quorate_broker::__private;
 use quorate_controller::ControllerConfig;
-use quorate_metadata::{Features, MetadataImage, MetadataVersion};
+use quorate_metadata::{Features, MetadataImage};
 use quorate_protocol::messages::api_properties::api_properties;
 use quorate_protocol::messages::{ApiKey, ApiVersionsRequest, ApiVersionsResponse};
 use quorate_types::{KRaftVersion, Offset};
@@ -36,11 +36,11 @@ pub fn api_versions_response(
         request.client_software_name == ApiVersionsRequest::from_quorate().client_software_name;
     let offered = ApiKey::ALL.iter().filter(|api| is_offered(config, **api, is_own_client));
     let apis = offered.filter_map(|api| Some((api.code(), api.versions()?)));
+
+    // Until it has the metadata, a controller of Kafka 4.4 reports no level at all (KAFKA-19964).
     let features = image.features();
-    // A cluster without a metadata.version is at the lowest one.
-    let minimum = (MetadataVersion::FEATURE, MetadataVersion::MINIMUM.level());
-    let lowest = (!features.has_metadata_version()).then_some(minimum);
-    let finalized = features.iter().chain([(Features::KRAFT, kraft_version.0)]).chain(lowest);
+    let kraft = features.has_metadata_version().then_some((Features::KRAFT, kraft_version.0));
+    let finalized = features.iter().chain(kraft);
     let finalized_epoch = end.map_or(-1, |end| end.0 - 1);
     let supported = config.feature_ranges();
     __private::api_versions_response(request, version, apis, &supported, finalized, finalized_epoch)

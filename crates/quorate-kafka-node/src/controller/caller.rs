@@ -11,7 +11,7 @@ use super::authentication::ClientIdentity;
 
 /// Formats an address of 4 or 16 bytes as the JVM does, because the hosts of ACLs have that format:
 /// without shortened zeros, and with IPv4 addresses inside IPv6 as IPv4.
-pub(crate) fn format_host(address: &[u8]) -> Option<String> {
+pub fn format_host(address: &[u8]) -> Option<String> {
     let address = match address.len() {
         4 => IpAddr::V4(Ipv4Addr::from(<[u8; 4]>::try_from(address).ok()?)),
         _ => IpAddr::V6(Ipv6Addr::from(<[u8; 16]>::try_from(address).ok()?)).to_canonical(),

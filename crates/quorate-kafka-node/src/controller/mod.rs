@@ -49,6 +49,7 @@ use quorate_types::{MonoTime, Offset, Rng};
 
 use self::authentication::Authenticator;
 pub use self::authentication::{ListenerConfig, SecurityConfig};
+pub use self::caller::format_host;
 use self::clients::Clients;
 use self::crash_detector::CrashDetector;
 use self::event_queue::EventQueue;

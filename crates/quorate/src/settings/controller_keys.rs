@@ -55,6 +55,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
             supported_key("max.connections.per.ip", "above the limit, new connections from that IP address are closed immediately. You can change this key at runtime"),
             supported_key("max.connections.per.ip.overrides", "sets the limits for individual hosts, for example `10.0.0.1:50,host.example.com:100`. You can change this key at runtime"),
             supported_key("max.connection.creation.rate", "limits new connections per second, and delays the connections above that rate. To limit a single listener, set `listener.name.<listener>.max.connection.creation.rate`. You can change this key at runtime"),
+            supported_key("quorate.dynamic.connection.limits.enable", "quorate only: if false, the controller ignores the connection limits that were set at runtime. Use it to [end a lockout](security.md#if-a-limit-locks-you-out)"),
             ignored_key("num.network.threads", "one thread serves all sockets, and each TLS listener has a thread for handshakes"),
             ignored_key("num.io.threads", "one thread handles all requests, a second writes the log, and a third runs background tasks"),
             ignored_key("queued.max.requests", "two fixed limits apply instead. Each connection can have 128 requests in flight. Across all connections, 1024 requests can wait for a response, not counting the first waiting request of each connection"),

@@ -15,6 +15,7 @@ use super::sockets::open_listeners;
 use super::{ControllerSettings, ProcessRoles, Settings, SettingsError};
 #[cfg(feature = "key-stores")]
 use crate::nodes::controller::certificates::StoreWatcher;
+use crate::nodes::controller::dynamic_quotas::DYNAMIC_LIMITS_ENABLE;
 use crate::{ControllerSpec, ListenerSpec, StartMode};
 
 /// The minimum of timeouts. Kafka accepts 0, with which every request would time out.
@@ -95,6 +96,7 @@ pub(super) fn controller_spec(
     let path = controller.metadata_log_dir;
     let mut spec = ControllerSpec::formatted(controller.node, cluster_id, path, endpoint);
     spec.limits = limits;
+    spec.applies_dynamic_connection_limits = settings.boolean_value(DYNAMIC_LIMITS_ENABLE);
     spec.sockets = sockets;
     #[cfg(feature = "key-stores")]
     {

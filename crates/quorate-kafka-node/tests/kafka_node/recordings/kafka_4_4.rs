@@ -48,6 +48,11 @@ pub fn update_api_versions(response: &mut ApiVersionsResponse) {
     for feature in &mut response.supported_features {
         update_feature_level(&feature.name, &mut feature.max_version);
     }
+
+    // A controller without metadata no longer reports the lowest levels (KAFKA-19964).
+    if response.finalized_features_epoch == -1 {
+        response.finalized_features.clear();
+    }
 }
 
 /// Updates the registration of a controller.

@@ -123,6 +123,9 @@ pub struct ControllerSpec {
     pub snapshots: SnapshotConfig,
     /// Limits of connections. Dynamic configs of the cluster override the quotas.
     pub limits: Limits,
+    /// `quorate.dynamic.connection.limits.enable`: whether dynamic configs override the quotas, as
+    /// they do by default. Turn this off to undo a stored limit that locks everybody out.
+    pub applies_dynamic_connection_limits: bool,
     /// `quorate.status.page.names.enable`: whether the status page shows the names of topics, hosts
     /// and racks, and the cluster's id. By default the page shows them only without an authorizer.
     pub status_page_names: Option<bool>,
@@ -236,6 +239,7 @@ impl ControllerSpec {
             snapshots: SnapshotConfig::default(),
             config: ControllerConfig::default(),
             limits: Limits::default(),
+            applies_dynamic_connection_limits: true,
             status_page_names: None,
             start_mode: None,
             is_from_addresses: false,
