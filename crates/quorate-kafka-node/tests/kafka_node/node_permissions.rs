@@ -337,3 +337,34 @@ fn a_worker_cannot_send_requests_of_any_size_in_its_own_name() {
     let answered = requests.iter().filter(|request| cluster.call(id, request).is_some());
     assert_eq!(answered.map(Request::key).collect::<Vec<_>>(), []);
 }
+
+#[test]
+fn only_a_permitted_fetch_in_its_name_shows_that_a_broker_is_starting() {
+    const SESSION: Duration = Duration::from_secs(10);
+    let (mut cluster, id) = TestCluster::running(1, 1);
+    cluster.call(id, &create_topics_request(&["t"])).unwrap();
+    cluster.kill(broker(1));
+    cluster.run_for(SESSION);
+
+    let is_starting_after_fetch = |cluster: &mut TestCluster, replica: i32| {
+        cluster.run_for(SESSION);
+        cluster.call(id, &fetch(replica, epoch(cluster)).into()).unwrap();
+        match cluster.call(id, &DescribeOfflinePartitionsRequest::default().into()) {
+            Some(Response::DescribeOfflinePartitions(page)) => {
+                page.partitions[0].replicas[0].is_starting
+            }
+            other => panic!("{other:?}"),
+        }
+    };
+
+    // This controller has seen the session expire. The next one knows only the metadata.
+    assert!(!is_starting_after_fetch(&mut cluster, broker(1).0));
+    restart_with_super_user(&mut cluster, ANONYMOUS);
+    assert!(is_starting_after_fetch(&mut cluster, broker(1).0));
+    assert!(!is_starting_after_fetch(&mut cluster, -1));
+
+    let alter = acl(ANONYMOUS, "*", AclOperation::ALTER.0, AclPermission::ALLOW.0);
+    create_acls(&mut cluster, id, vec![alter, observer_acl()]);
+    restart_with_super_user(&mut cluster, "User:admin");
+    assert!(!is_starting_after_fetch(&mut cluster, broker(1).0));
+}
