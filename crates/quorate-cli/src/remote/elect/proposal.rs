@@ -106,6 +106,10 @@ impl Replica {
         own.contains(theirs) == Some(true) && !is_incomparable && !self.lacks_start_of(other)
     }
 
+    fn is_ahead_of(&self, other: &Replica) -> bool {
+        self.contains(other) && !other.contains(self)
+    }
+
     /// Whether `other` has records before the start of this log, which this replica may have lost.
     ///
     /// A late start usually means that retention has deleted those records on purpose. But a new
@@ -160,9 +164,11 @@ impl Choices {
             alternatives.push((options.join(" "), best));
         }
 
-        // Another replica is worth naming only if it may have something that the best log lacks.
-        for replica in partition.replicas.iter().filter(|replica| replica.state.can_lead) {
-            if !proposal.winner.is_some_and(|best| best.contains(replica)) {
+        // Another replica is worth naming only if it may have something that better logs lack.
+        let available = || partition.replicas.iter().filter(|replica| replica.state.can_lead);
+        for replica in available() {
+            let is_outdone = available().any(|other| other.is_ahead_of(replica));
+            if !is_outdone && !proposal.winner.is_some_and(|best| best.contains(replica)) {
                 alternatives.push((format!("--winner {}", replica.id()), replica));
             }
         }
@@ -186,9 +192,8 @@ impl Choices {
 
         // The rank compares only the ends, and would prefer a log that has lost its start.
         let candidates = Vec::from_iter(available);
-        let is_behind = |replica: &Replica| {
-            candidates.iter().any(|other| other.contains(replica) && !replica.contains(other))
-        };
+        let is_behind =
+            |replica: &Replica| candidates.iter().any(|other| other.is_ahead_of(replica));
         let of_last_leader = partition
             .replicas
             .iter()
@@ -330,6 +335,7 @@ pub(super) mod tests {
             ([EMPTY, LONG, NEWER], &["--accept-loss", "--winner 2"][..]),
             ([Down, LONG, NEWER], &["--give-up 1 --accept-loss", "--winner 2"]),
             ([EMPTY, Unread, Down], &["--give-up 2,3", "--winner 2"]),
+            ([Rescued(15, &[(0, 30)]), SHORT, LONG], &["--accept-loss", "--winner 3"]),
             ([Down, Down, Down], &[]),
         ] {
             let partition = partition(0, states);
