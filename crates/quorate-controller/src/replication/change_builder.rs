@@ -282,7 +282,7 @@ impl<'a> PartitionChangeBuilder<'a> {
             !elected.unclean
                 || matches!(rules.election, Election::Unclean | Election::Named(_))
                 || last_known == Some(leader)
-                || recovery.complete_replicas().next().is_none(),
+                || recovery.contains_complete_replicas(leader),
             "replica {leader} is elected uncleanly without permission"
         );
 

@@ -314,6 +314,14 @@ impl<'a> UncleanRecovery<'a> {
         members.filter(move |node| !self.partition.is_presumed_empty(*node))
     }
 
+    /// Whether `winner` has reported a log that contains those of all complete replicas (rule 7).
+    /// That also holds if there is no complete replica.
+    pub fn contains_complete_replicas(self, winner: NodeId) -> bool {
+        let log = self.candidate_log(winner);
+        self.complete_replicas()
+            .all(|node| log.is_some_and(|log| self.is_contained_in(node, (winner, log))))
+    }
+
     /// The replica that has led last. Without ELR, that replica stays in the ISR.
     pub fn last_leader(self) -> Option<NodeId> {
         match (self.partition.isr.as_slice(), self.partition.last_known_elr.as_slice()) {

@@ -1044,3 +1044,13 @@ fn without_elr_an_unregistered_last_leader_needs_an_operator() {
     outage.cluster.unregister_broker(1);
     outage.assert_offline("needs an operator, because its last leader, broker 1, is unregistered");
 }
+
+#[test]
+fn a_follower_wins_if_it_contains_the_log_of_a_sick_member_of_the_elr() {
+    let mut outage = Outage::with(true, "2");
+    outage.run_while_sick(2, LONG, 1);
+    outage.start_with_new_disk(1, EMPTY);
+    outage.start(3, LONG);
+    outage.run_while_sick(2, LONG, 3);
+    assert_eq!(outage.leader(), Some(3));
+}
