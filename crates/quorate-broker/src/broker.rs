@@ -83,7 +83,7 @@ pub enum BrokerInput {
     /// An example is a database that has restarted without its unsynced writes. In both cases the
     /// controller still trusts the replicas to be complete, and may elect them, so that intact
     /// replicas truncate their logs. End the process as in a crash instead, and start it again. The
-    /// controller then stops trusting the replicas, and compares their logs with the others.
+    /// controller then treats the replicas as after any other crash.
     WantFence(bool),
     /// A log directory has failed.
     DirectoryFailed(DirectoryId),
