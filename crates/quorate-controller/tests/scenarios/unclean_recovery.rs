@@ -601,6 +601,11 @@ fn a_running_broker_assigns_again_after_its_next_heartbeat() {
 
 #[test]
 fn a_forced_election_takes_a_new_disk_only_when_no_other_replica_is_starting() {
+    assert_new_disk_waits_during(Outage::run_while_starting);
+}
+
+/// `start` lets a broker show for some seconds that it is starting.
+fn assert_new_disk_waits_during(start: fn(&mut Outage, i32, u32)) {
     for (does_start, has_failover) in [(true, false), (true, true), (false, false), (false, true)] {
         let mut outage = Outage::new();
         outage.cluster.set_topic_config("t", "unclean.leader.election.enable", "true");
@@ -610,7 +615,7 @@ fn a_forced_election_takes_a_new_disk_only_when_no_other_replica_is_starting() {
             outage.cluster.node.fail_over();
             outage.run(2);
         }
-        outage.run_while_starting(2, 30);
+        start(&mut outage, 2, 30);
         assert_eq!(outage.force(), None);
 
         if does_start {
@@ -951,26 +956,7 @@ fn the_reports_of_an_earlier_outage_do_not_prevent_the_timeout() {
 
 #[test]
 fn a_broker_that_loads_its_logs_is_awaited_until_its_fetches_end() {
-    for (does_start, has_failover) in [(true, false), (true, true), (false, false), (false, true)] {
-        let mut outage = Outage::new();
-        outage.cluster.set_topic_config("t", "unclean.leader.election.enable", "true");
-        outage.register(2, &[broker_directory(2)]);
-        outage.start_with_new_disk(1, Stock);
-        if has_failover {
-            outage.cluster.node.fail_over();
-            outage.run(2);
-        }
-        outage.run_while_loading(2, 30);
-        assert_eq!(outage.force(), None);
-
-        if does_start {
-            outage.send_heartbeat(2, Stock);
-            assert_eq!(outage.leader(), Some(2));
-        } else {
-            outage.run(12);
-            assert_eq!(outage.leader(), Some(1));
-        }
-    }
+    assert_new_disk_waits_during(Outage::run_while_loading);
 }
 
 #[test]
