@@ -21,15 +21,19 @@ const SASL_MECHANISM_CONFIGS: [&str; 5] = [
 
 /// Listener configurations that can be set for the whole cluster.
 const CLUSTER_WIDE_LISTENER_CONFIGS: [&str; 3] =
-    ["max.connection.creation.rate", "max.connections", "num.network.threads"];
+    [MAX_CONNECTION_CREATION_RATE, MAX_CONNECTIONS, "num.network.threads"];
 
-/// The limits of connections. The first two can also be set for one listener.
-const CONNECTION_LIMITS: [&str; 4] = [
-    "max.connections",
-    "max.connection.creation.rate",
-    "max.connections.per.ip",
-    "max.connections.per.ip.overrides",
-];
+/// The limit on the connections of a node, or of one listener.
+pub const MAX_CONNECTIONS: &str = "max.connections";
+/// The limit on the new connections per second of a node, or of one listener.
+pub const MAX_CONNECTION_CREATION_RATE: &str = "max.connection.creation.rate";
+/// The limit on the connections from one address.
+pub const MAX_CONNECTIONS_PER_IP: &str = "max.connections.per.ip";
+/// Other values of [`MAX_CONNECTIONS_PER_IP`] for single hosts, as a list of `host:count`.
+pub const MAX_CONNECTIONS_PER_IP_OVERRIDES: &str = "max.connections.per.ip.overrides";
+
+/// The limits of connections that can also be set for one listener.
+pub const LISTENER_CONNECTION_LIMITS: [&str; 2] = [MAX_CONNECTIONS, MAX_CONNECTION_CREATION_RATE];
 
 /// Every key that a properties file can have.
 pub fn file_keys() -> impl Iterator<Item = &'static ConfigKey> {
@@ -129,29 +133,30 @@ pub fn check_dynamic_config(
         return Err(IgnoredConfig::ReadOnly);
     }
 
+    match strip_listener_prefix(name).unwrap_or(name) {
+        MAX_CONNECTIONS | MAX_CONNECTION_CREATION_RATE if java::parse_int(value) == Some(0) => {
+            Err(IgnoredConfig::ZeroLimit)
+        }
+        MAX_CONNECTIONS_PER_IP_OVERRIDES if !is_list_of_overrides(value) => {
+            let expected = "a list of host:count, without brackets or ranges";
+            Err(IgnoredConfig::InvalidValue(expected.to_owned()))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn is_list_of_overrides(value: &str) -> bool {
     let is_host = |host: &str| {
         let is_allowed =
             |character: char| character.is_ascii_alphanumeric() || "-._:%".contains(character);
         !host.is_empty() && host.chars().all(is_allowed)
     };
-    let is_host_and_count = |pair: &str| {
+
+    let mut pairs = value.split(',').map(str::trim).filter(|pair| !pair.is_empty());
+    pairs.all(|pair| {
         let parts = pair.rsplit_once(':');
         parts.is_some_and(|(host, count)| is_host(host.trim()) && java::parse_int(count).is_some())
-    };
-    let mut pairs = value.split(',').map(str::trim).filter(|pair| !pair.is_empty());
-    match strip_listener_prefix(name).unwrap_or(name) {
-        "max.connections" | "max.connection.creation.rate"
-            if java::parse_int(java::trim(value)) == Some(0) =>
-        {
-            Err(IgnoredConfig::ZeroLimit)
-        }
-        "max.connections.per.ip.overrides" if !pairs.all(is_host_and_count) => {
-            Err(IgnoredConfig::InvalidValue(
-                "a list of host:count, without brackets or ranges".to_owned(),
-            ))
-        }
-        _ => Ok(()),
-    }
+    })
 }
 
 /// Checks a dynamic value against the definition of its key.
@@ -191,10 +196,8 @@ fn check_definition(name: &str, value: &str, scope: DynamicScope) -> Result<(), 
 
 /// Whether a key is a limit of connections, which controllers apply at runtime as brokers do.
 pub fn is_connection_limit(name: &str) -> bool {
-    match strip_listener_prefix(name) {
-        Some(base) => CONNECTION_LIMITS[..2].contains(&base),
-        None => CONNECTION_LIMITS.contains(&name),
-    }
+    LISTENER_CONNECTION_LIMITS.contains(&strip_listener_prefix(name).unwrap_or(name))
+        || [MAX_CONNECTIONS_PER_IP, MAX_CONNECTIONS_PER_IP_OVERRIDES].contains(&name)
 }
 
 /// Formats a node's value as the node reports it in DescribeConfigs.

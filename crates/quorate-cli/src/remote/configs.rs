@@ -12,20 +12,19 @@ use quorate::protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig,
 };
 use quorate::protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
-use quorate::types::{Address, ErrorCode};
+use quorate::types::{Address, ErrorCode, NodeId};
 use quorate_config::node::{
-    DynamicScope, broker_config_type, check_dynamic_config, is_connection_limit,
+    DynamicScope, MAX_CONNECTIONS_PER_IP, MAX_CONNECTIONS_PER_IP_OVERRIDES, broker_config_type,
+    check_dynamic_config, is_connection_limit,
 };
 use quorate_config::{MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION, java};
 use serde_json::json;
 
+use super::rebalance::kafka_brokers;
 use super::{
     ClientArgs, NO_RESULT, check_error, first_retriable_error, format_table, parse_setting,
 };
 use crate::output;
-
-const PER_IP: &str = "max.connections.per.ip";
-const PER_IP_OVERRIDES: &str = "max.connections.per.ip.overrides";
 
 /// Show or change the settings of a topic, the defaults of the cluster, or a node's log levels.
 ///
@@ -175,30 +174,31 @@ impl Configs {
             let set = self.set.iter().find(|(name, _)| name == key).map(|(_, value)| value.trim());
             set.or(self.delete.iter().any(|name| name == key).then_some(""))
         };
-        let overrides = new_value(PER_IP_OVERRIDES);
+        let overrides = new_value(MAX_CONNECTIONS_PER_IP_OVERRIDES);
 
         let counts =
             overrides.unwrap_or_default().split(',').filter_map(|pair| pair.rsplit_once(':'));
         if counts.filter_map(|(_, count)| java::parse_int(count.trim())).any(i32::is_negative) {
             bail!(
-                "cannot set {PER_IP_OVERRIDES}: a negative count does not mean unlimited, but bans the host"
+                "cannot set {MAX_CONNECTIONS_PER_IP_OVERRIDES}: a negative count does not mean unlimited, but bans the host"
             );
         }
 
         let is_zero = |value: &str| java::parse_int(value.trim()) == Some(0);
-        let lacks_overrides = match (new_value(PER_IP), overrides) {
+        let lacks_overrides = match (new_value(MAX_CONNECTIONS_PER_IP), overrides) {
             (Some(limit), _) => is_zero(limit) && overrides.is_none_or(str::is_empty),
             (None, Some("")) if self.resource.cluster => {
                 let stored = self.describe(&ConfigResource::cluster())?;
                 stored.iter().any(|config| {
-                    config.name == PER_IP && config.value.as_deref().is_some_and(is_zero)
+                    config.name == MAX_CONNECTIONS_PER_IP
+                        && config.value.as_deref().is_some_and(is_zero)
                 })
             }
             (None, _) => false,
         };
         if lacks_overrides {
             bail!(
-                "{PER_IP}=0 admits only the addresses in {PER_IP_OVERRIDES}, and is invalid without them; set both \
+                "{MAX_CONNECTIONS_PER_IP}=0 admits only the addresses in {MAX_CONNECTIONS_PER_IP_OVERRIDES}, and is invalid without them; set both \
                  keys in one command, or delete both"
             );
         }
@@ -217,20 +217,15 @@ impl Configs {
             )
         })?;
 
-        let mut affected = image
-            .brokers()
-            .filter(|broker| {
-                let has_kafka_listener = broker.worker.is_none() && !broker.endpoints.is_empty();
-                has_kafka_listener && self.resource.node.is_none_or(|id| id == broker.id.0)
-            })
-            .peekable();
-        let has_brokers = affected.peek().is_some();
-        if affected.any(|broker| !broker.fenced) {
+        let is_affected = |id: NodeId| self.resource.node.is_none_or(|node| node == id.0);
+        let affected: Vec<_> =
+            kafka_brokers(&image).filter(|broker| is_affected(broker.id)).collect();
+        if affected.iter().any(|broker| !broker.fenced) {
             bail!(advice);
         }
 
         // The setting may be the one that keeps the brokers from starting.
-        if has_brokers {
+        if !affected.is_empty() {
             output::print_error(format_args!(
                 "no running broker has checked {name}; when the brokers start, look for errors in their logs"
             ));

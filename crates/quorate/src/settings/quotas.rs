@@ -1,12 +1,13 @@
 //! Reads the connection quotas (`max.connections` and others) from the file.
 
+use quorate_config::node::{
+    MAX_CONNECTION_CREATION_RATE, MAX_CONNECTIONS, MAX_CONNECTIONS_PER_IP,
+    MAX_CONNECTIONS_PER_IP_OVERRIDES,
+};
 use quorate_runtime::{ConnectionQuotaConfig, ListenerQuotas};
 
 use super::{Settings, SettingsError};
-use crate::nodes::controller::dynamic_quotas::{
-    MAX_CONNECTION_CREATION_RATE, MAX_CONNECTIONS, MAX_CONNECTIONS_PER_IP,
-    MAX_CONNECTIONS_PER_IP_OVERRIDES, parse_connections_per_ip,
-};
+use crate::nodes::controller::dynamic_quotas::parse_connections_per_ip;
 
 const CONNECTIONS_MAX_IDLE_MS: &str = "connections.max.idle.ms";
 const FAILED_AUTHENTICATION_DELAY_MS: &str = "connection.failed.authentication.delay.ms";

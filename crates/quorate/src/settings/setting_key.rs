@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use quorate_config::ConfigKey;
-use quorate_config::node::{file_key, file_keys};
+use quorate_config::node::{LISTENER_CONNECTION_LIMITS, file_key, file_keys};
 
 use super::controller_keys::CONTROLLER_KEY_SECTIONS;
 
@@ -104,8 +104,8 @@ pub fn value_problem(key: &ConfigKey, value: &str) -> Option<String> {
 pub fn find_listener_setting(name: &str) -> Option<&'static ConfigKey> {
     let (_, key) = name.strip_prefix("listener.name.")?.split_once('.')?;
     let can_be_set_for_listener = |key: &&ConfigKey| {
-        let limits = ["max.connections", "max.connection.creation.rate"];
-        limits.contains(&key.name) || ["ssl.", "sasl."].iter().any(|it| key.name.starts_with(it))
+        LISTENER_CONNECTION_LIMITS.contains(&key.name)
+            || ["ssl.", "sasl."].iter().any(|it| key.name.starts_with(it))
     };
     find_controller_setting(key).filter(can_be_set_for_listener)
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use clap::Args;
 use quorate::metadata::balancing::BrokerMark;
-use quorate::metadata::{Features, MetadataImage};
+use quorate::metadata::{BrokerRegistration, Features, MetadataImage};
 use quorate::placement::UsableBroker;
 use quorate::protocol::messages::{ApiVersionsRequest, MetadataResponse};
 use quorate::types::{ErrorCode, NodeId};
@@ -175,7 +175,12 @@ impl ClusterLayout {
 
 /// Whether any broker that stores replicas has a Kafka listener.
 pub fn has_kafka_brokers(image: &MetadataImage) -> bool {
-    image.brokers().any(|broker| broker.worker.is_none() && !broker.endpoints.is_empty())
+    kafka_brokers(image).next().is_some()
+}
+
+/// The registered brokers that store replicas and have a Kafka listener.
+pub fn kafka_brokers(image: &MetadataImage) -> impl Iterator<Item = &BrokerRegistration> {
+    image.brokers().filter(|broker| broker.worker.is_none() && !broker.endpoints.is_empty())
 }
 
 /// A broker or worker as a placer sees it.

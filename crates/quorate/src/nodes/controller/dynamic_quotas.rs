@@ -6,7 +6,10 @@ use std::net::{IpAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use quorate_config::java::{self, Host};
-use quorate_config::node::{DynamicScope, check_dynamic_config, is_connection_limit};
+use quorate_config::node::{
+    DynamicScope, MAX_CONNECTION_CREATION_RATE, MAX_CONNECTIONS, MAX_CONNECTIONS_PER_IP,
+    MAX_CONNECTIONS_PER_IP_OVERRIDES, check_dynamic_config, is_connection_limit,
+};
 use quorate_metadata::{ConfigKind, ConfigResource, MetadataImage};
 use quorate_runtime::ConnectionQuotaConfig;
 use quorate_types::NodeId;
@@ -15,11 +18,6 @@ use tracing::{info, warn};
 
 use super::ControllerSpec;
 use crate::nodes::{MetadataWatch, run_blocking};
-
-pub(crate) const MAX_CONNECTIONS: &str = "max.connections";
-pub(crate) const MAX_CONNECTION_CREATION_RATE: &str = "max.connection.creation.rate";
-pub(crate) const MAX_CONNECTIONS_PER_IP: &str = "max.connections.per.ip";
-pub(crate) const MAX_CONNECTIONS_PER_IP_OVERRIDES: &str = "max.connections.per.ip.overrides";
 
 /// The pause between two checks. The metadata can change thousands of times a second.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -161,8 +159,7 @@ impl DynamicQuotas {
     /// The configured quotas, overridden by the stored limits. A limit that cannot be applied moves
     /// to the ignored ones, and does not affect the others.
     fn quotas_with(&self, stored: &mut StoredLimits) -> ConnectionQuotaConfig {
-        let number =
-            |key: &str| u32::try_from(java::parse_int(java::trim(stored.values.get(key)?))?).ok();
+        let number = |key: &str| u32::try_from(java::parse_int(stored.values.get(key)?)?).ok();
         let count = |key: &str| number(key).map(|count| count as usize);
 
         let mut quotas = self.configured.clone();
