@@ -285,7 +285,8 @@ pub use persistent_state::{ElectionState, LogSummary, PersistentState, Persisten
 pub use raft::Raft;
 pub use role::Role;
 pub use storage::{
-    CommittedData, MemoryRaftStorage, RaftPayload, RaftStorage, RaftStorageError, StoredRaft,
+    CommittedData, MemoryRaftStorage, RaftPayload, RaftStorage, RaftStorageError, StorageIdentity,
+    StoredRaft,
 };
 
 /// Runs the code in the README and the documentation as doctests.

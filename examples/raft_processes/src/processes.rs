@@ -11,7 +11,6 @@ use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-use crate::raft_node::new_rng;
 use crate::transport::{Message, Transport};
 
 /// The node ids of the voters.
@@ -27,9 +26,10 @@ const PORT_COUNT: u16 = 16;
 pub struct Processes {
     /// The processes by node id.
     pub running: BTreeMap<i32, Process>,
+    /// The id that formatting the first voter has printed.
+    pub cluster_id: String,
     program: PathBuf,
     root: TempDir,
-    cluster_id: String,
     /// Node `n` listens `n` ports after this socket, which keeps other clusters away.
     first_port: (u16, TcpListener),
 }
@@ -56,22 +56,37 @@ impl Processes {
                 .then_some((first, socket))
         });
 
-        let processes = Processes {
+        let mut processes = Processes {
             running: BTreeMap::new(),
+            cluster_id: String::new(),
             program: program.into(),
             root: TempDir::new()?,
-            cluster_id: new_rng()?.uuid().to_string(),
             first_port: first_port.context("there are no free ports")?,
         };
-        let status = processes.command(VOTERS[0], "format")?.status()?;
-        ensure!(status.success(), "formatting has failed: {}", processes.log(VOTERS[0])?);
+        processes.cluster_id = processes.run_format(VOTERS[0], "format")?;
         Ok(processes)
     }
 
-    /// Starts a node with a subcommand and its options. A running node is killed first.
+    /// Formats a node that joins the cluster.
+    pub fn format(&self, id: i32) -> Result<()> {
+        self.run_format(id, &format!("format --cluster-id={}", self.cluster_id)).map(drop)
+    }
+
+    /// Returns the printed cluster id.
+    fn run_format(&self, id: i32, subcommand: &str) -> Result<String> {
+        let output = self.command(id, subcommand)?.output()?;
+        ensure!(output.status.success(), "formatting has failed: {}", self.log(id)?);
+        Ok(String::from_utf8(output.stdout)?.trim().to_owned())
+    }
+
+    /// Starts a formatted node with a subcommand and its options. A running node is killed first.
     pub fn start(&mut self, id: i32, subcommand: &str) -> Result<()> {
         self.kill(id);
-        self.running.insert(id, Process(self.command(id, subcommand)?.spawn()?));
+
+        let bootstrap = VOTERS.map(|voter| self.address(voter)).join(",");
+        let mut command = self.command(id, subcommand)?;
+        command.args(["--cluster-id", &self.cluster_id, "--bootstrap", &bootstrap]);
+        self.running.insert(id, Process(command.spawn()?));
         Ok(())
     }
 
@@ -106,7 +121,8 @@ impl Processes {
         self.root.path().join(id.to_string())
     }
 
-    fn address(&self, id: i32) -> String {
+    /// Where a node listens.
+    pub fn address(&self, id: i32) -> String {
         format!("127.0.0.1:{}", i32::from(self.first_port.0) + id)
     }
 
@@ -116,12 +132,8 @@ impl Processes {
 
         let mut command = Command::new(&self.program);
         command.stderr(File::create(directory.join("node.log"))?);
-        command.args(subcommand.split(' ')).arg("--directory").arg(directory).args([
-            format!("--cluster-id={}", self.cluster_id),
-            format!("--id={id}"),
-            format!("--address={}", self.address(id)),
-            format!("--bootstrap={}", VOTERS.map(|voter| self.address(voter)).join(",")),
-        ]);
+        command.args(subcommand.split(' ')).arg("--directory").arg(directory);
+        command.args(["--id", &id.to_string(), "--address", &self.address(id)]);
         Ok(command)
     }
 }

@@ -8,11 +8,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use quorate_raft::{
-    Config, Destination, RaftInput, RaftOutput, RaftStorage, RequestId, RpcError, StoredRaft,
+    Config, Destination, RaftInput, RaftOutput, RequestId, RpcError, StorageIdentity, StoredRaft,
 };
-use quorate_types::{DirectoryId, Endpoint, MonoTime, NodeId, ReplicaKey, Rng, Voter};
+use quorate_types::{Endpoint, MonoTime, NodeId, ReplicaKey, Rng, Voter, VoterSet};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -21,17 +21,16 @@ use tokio::time::Instant;
 use crate::storage::RedbStorage;
 use crate::transport::{Message, Responder, Transport};
 
+const STORAGE_FILE: &str = "raft.redb";
+
 /// This is tiny, so that a short run has snapshots. Kafka writes one after 20 MB of records.
 pub const RECORDS_PER_SNAPSHOT: i64 = 30;
 
-/// The options that every node has.
+/// The options that say which node this is.
 #[derive(clap::Args)]
 pub struct NodeArgs {
-    /// A name that all nodes of one cluster share.
-    #[arg(long)]
-    pub cluster_id: String,
     /// The node id, which is unique in the cluster.
-    #[arg(long)]
+    #[arg(long, value_parser = clap::value_parser!(i32).range(0..))]
     pub id: i32,
     /// An existing directory, for this node alone.
     #[arg(long)]
@@ -39,42 +38,62 @@ pub struct NodeArgs {
     /// Where this node listens, and the others reach it.
     #[arg(long)]
     pub address: SocketAddr,
+}
+
+/// The options of formatting.
+#[derive(clap::Args)]
+pub struct FormatArgs {
+    /// The node.
+    #[command(flatten)]
+    pub node: NodeArgs,
+    /// The cluster that this node joins, also after its disk was replaced. Without this option, a
+    /// new cluster is created, whose first voter is this node.
+    #[arg(long)]
+    pub cluster_id: Option<String>,
+}
+
+/// The options of a running node.
+#[derive(clap::Args)]
+pub struct RunArgs {
+    /// The node.
+    #[command(flatten)]
+    pub node: NodeArgs,
+    /// The id that formatting the first node has printed.
+    #[arg(long)]
+    pub cluster_id: String,
     /// The addresses of the voters, at which this node looks for the leader.
     #[arg(long, value_delimiter = ',', required = true)]
     pub bootstrap: Vec<String>,
 }
 
-/// Creates a cluster whose only voter is this node. Further voters join by themselves.
+/// Formats the storage of a node, and returns the id of its cluster.
 ///
-/// This is a step of its own. If a start did it, a node with a replaced disk would create a second
-/// cluster.
-pub fn format(args: &NodeArgs) -> Result<()> {
-    let (mut storage, directory) = open_storage(args)?;
-    let Config { local, endpoints, kraft_versions, .. } = raft_config(args, directory);
-    let voter = Voter { directory: local.directory, endpoints, kraft_versions };
-    Ok(StoredRaft::format(&mut storage, &[(local.id, voter)].into_iter().collect())?)
+/// This is a step of its own. If a start did it, the first voter would create a second cluster
+/// after its disk was replaced.
+pub fn format(args: &FormatArgs) -> Result<String> {
+    // A new cluster gets a random id, so that the nodes of an earlier cluster cannot join it.
+    let mut rng = new_rng()?;
+    let identity = StorageIdentity {
+        cluster_id: args.cluster_id.clone().unwrap_or_else(|| rng.uuid().to_string()),
+        node_id: NodeId(args.node.id),
+        directory_id: rng.uuid().into(),
+    };
+
+    let Config { endpoints, kraft_versions, .. } = raft_config(&args.node);
+    let voter = Voter { directory: Some(identity.directory_id), endpoints, kraft_versions };
+    let only_this_node = VoterSet::default().with_voter(identity.node_id, voter);
+    let initial_voters = args.cluster_id.is_none().then_some(&only_this_node);
+
+    let file = args.node.directory.join(STORAGE_FILE);
+    StoredRaft::format(&mut RedbStorage::open(&file)?, &identity, initial_voters)
+        .with_context(|| format!("cannot format {}", file.display()))?;
+    Ok(identity.cluster_id)
 }
 
-/// The directory id lives and dies with the log, so that the quorum recognizes a replaced disk.
-fn open_storage(args: &NodeArgs) -> Result<(RedbStorage, DirectoryId)> {
-    let mut storage = RedbStorage::open(&args.directory.join("raft.redb"))?;
-    let node = format!("node {} of the cluster {}", args.id, args.cluster_id);
-    if let Some((owner, directory)) = storage.get::<(String, _)>("identity")? {
-        ensure!(owner == node, "{} belongs to {owner}", args.directory.display());
-        return Ok((storage, directory));
-    }
-
-    let directory = DirectoryId(new_rng()?.uuid());
-    storage.put("identity", (node, directory))?;
-    storage.sync()?;
-    Ok((storage, directory))
-}
-
-fn raft_config(args: &NodeArgs, directory: DirectoryId) -> Config {
+fn raft_config(args: &NodeArgs) -> Config {
     let host = args.address.ip().to_string();
-    let mut config = Config::new(ReplicaKey::new(NodeId(args.id), Some(directory)));
+    let mut config = Config::new(ReplicaKey::new(NodeId(args.id), None));
     config.endpoints = vec![Endpoint { name: "RAFT".into(), host, port: args.address.port() }];
-    config.bootstrap_server_count = args.bootstrap.len();
     config.leader_search_interval = Some(Duration::from_millis(500));
     config.auto_join = true;
     config
@@ -91,8 +110,6 @@ pub struct RaftNode {
     pub stored: StoredRaft<RedbStorage>,
     /// The connections to other nodes, which the application may also use.
     pub transport: Transport,
-    /// Identifies this node's disk.
-    pub directory_id: DirectoryId,
     started_at: Instant,
     bootstrap: Vec<String>,
 
@@ -104,14 +121,20 @@ pub struct RaftNode {
 
 impl RaftNode {
     /// Starts or restarts a node. Only a controller becomes a voter.
-    pub async fn start(args: &NodeArgs, is_controller: bool) -> Result<RaftNode> {
-        let (storage, directory_id) = open_storage(args)?;
-        let mut config = raft_config(args, directory_id);
+    pub async fn start(args: &RunArgs, is_controller: bool) -> Result<RaftNode> {
+        let mut config = raft_config(&args.node);
+        config.bootstrap_server_count = args.bootstrap.len();
         config.is_controller = is_controller;
-        let stored = StoredRaft::open(config, storage, None, new_rng()?, MonoTime::ZERO)?;
 
-        let listener = TcpListener::bind(args.address).await;
-        let listener = listener.with_context(|| format!("cannot listen at {}", args.address))?;
+        let file = args.node.directory.join(STORAGE_FILE);
+        let storage = RedbStorage::open(&file)?;
+        let stored =
+            StoredRaft::open(storage, &args.cluster_id, config, None, new_rng()?, MonoTime::ZERO)
+                .with_context(|| format!("cannot start from {}", file.display()))?;
+
+        let address = args.node.address;
+        let listener = TcpListener::bind(address).await;
+        let listener = listener.with_context(|| format!("cannot listen at {address}"))?;
         let transport = Transport::new(&args.cluster_id);
         let (sender, requests) = mpsc::channel(64);
         tokio::spawn(transport.clone().listen(listener, sender));
@@ -119,7 +142,6 @@ impl RaftNode {
         Ok(RaftNode {
             stored,
             transport,
-            directory_id,
             started_at: Instant::now(),
             bootstrap: args.bootstrap.clone(),
             calls: JoinSet::new(),
@@ -166,7 +188,9 @@ impl RaftNode {
                     tracing::info!("loading snapshot {snapshot}")
                 }
                 RaftOutput::VotersChanged { voters, .. } => {
-                    tracing::info!("{} voters", voters.len())
+                    let is_voter = voters.contains(self.stored.identity().replica_key());
+                    let including = if is_voter { "including" } else { "without" };
+                    tracing::info!("{} voters, {including} this node", voters.len())
                 }
                 _ => {}
             }

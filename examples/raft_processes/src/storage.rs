@@ -4,11 +4,9 @@ use std::fs::File;
 use std::path::{self, Path};
 
 use anyhow::{Context, Result};
-use quorate_raft::{ElectionState, RaftBatch, RaftStorage};
+use quorate_raft::{RaftBatch, RaftStorage};
 use quorate_types::Offset;
 use redb::{Database, ReadableTable, TableDefinition, WriteTransaction};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 const LOG: TableDefinition<i64, &[u8]> = TableDefinition::new("log");
 const VALUES: TableDefinition<&str, &[u8]> = TableDefinition::new("values");
@@ -35,15 +33,13 @@ impl RedbStorage {
         Ok(RedbStorage { transaction: Some(database.begin_write()?), database })
     }
 
-    /// Reads a value beside the log.
-    pub fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>> {
+    fn get(&self, key: &str) -> Result<Option<Vec<u8>>> {
         let values = self.transaction()?.open_table(VALUES)?;
-        Ok(values.get(key)?.map(|bytes| postcard::from_bytes(bytes.value())).transpose()?)
+        Ok(values.get(key)?.map(|bytes| bytes.value().to_vec()))
     }
 
-    /// Writes a value beside the log. The value is durable after the next `sync`.
-    pub fn put(&mut self, key: &str, value: impl Serialize) -> Result<()> {
-        self.transaction()?.open_table(VALUES)?.insert(key, &*postcard::to_allocvec(&value)?)?;
+    fn put(&mut self, key: &str, value: &[u8]) -> Result<()> {
+        self.transaction()?.open_table(VALUES)?.insert(key, value)?;
         Ok(())
     }
 
@@ -56,11 +52,11 @@ impl RaftStorage for RedbStorage {
     type Payload = Vec<u8>;
     type Error = anyhow::Error;
 
-    fn read_election(&mut self) -> Result<Option<ElectionState>> {
+    fn read_election(&mut self) -> Result<Option<Vec<u8>>> {
         self.get("election")
     }
 
-    fn save_election(&mut self, election: ElectionState) -> Result<()> {
+    fn save_election(&mut self, election: &[u8]) -> Result<()> {
         self.put("election", election)
     }
 

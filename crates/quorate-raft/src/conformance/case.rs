@@ -5,8 +5,8 @@ use std::error::Error;
 use quorate_types::{Epoch, Offset, Rng, Violation, catch_panic};
 
 use super::RaftStorageProperty::{self, CallsSucceed, Election, Log, Snapshot};
-use super::values::{next_election, random_batch, random_snapshot};
-use crate::{ElectionState, MemoryRaftStorage, RaftBatch, RaftPayload, RaftStorage};
+use super::values::{random_batch, random_election, random_snapshot};
+use crate::{MemoryRaftStorage, RaftBatch, RaftPayload, RaftStorage};
 
 type Checked<T = ()> = Result<T, Violation<RaftStorageProperty>>;
 type Open<'a, S> = &'a mut dyn FnMut() -> Result<S, Box<dyn Error + Send + Sync>>;
@@ -57,7 +57,7 @@ pub(super) struct Case<'a, S: RaftStorage> {
     epoch: Epoch,
 
     /// What a reopening may find, because the later changes were not synced.
-    earlier_elections: Vec<Option<ElectionState>>,
+    earlier_elections: Vec<Option<Vec<u8>>>,
     durable_end: Offset,
 
     calls: Vec<String>,
@@ -122,12 +122,12 @@ impl<'a, S: RaftStorage<Payload: Clone + PartialEq>> Case<'a, S> {
     }
 
     fn save_election(&mut self, rng: &mut Rng) -> Checked {
-        let election = next_election(rng, self.model.election.unwrap_or_default());
-        self.earlier_elections.push(self.model.election.replace(election));
-        self.epoch = self.epoch.max(election.epoch);
+        let election = random_election(rng);
+        self.earlier_elections.push(self.model.election.replace(election.clone()));
+        self.epoch.0 += [0, 0, 1, 70_000][rng.index(4)];
 
-        self.calls.push(format!("save_election({election:?})"));
-        self.call(|storage| storage.save_election(election))
+        self.calls.push(format!("save_election({} bytes)", election.len()));
+        self.call(|storage| storage.save_election(&election))
     }
 
     fn append(&mut self, rng: &mut Rng) -> Checked {
@@ -222,16 +222,16 @@ impl<'a, S: RaftStorage<Payload: Clone + PartialEq>> Case<'a, S> {
     }
 
     fn compare(&mut self, mut from: Offset) -> Checked {
+        let describe = |bytes: &Vec<u8>| format!("{} bytes", bytes.len());
+
         let found = self.call(S::read_election)?;
         if found != self.model.election {
-            let details =
-                format!("read_election returns {found:?} instead of {:?}", self.model.election);
-            return Err(Violation::new(Election, details));
+            let difference = difference([&found, &self.model.election], describe);
+            return Err(Violation::new(Election, format!("read_election returns {difference}")));
         }
 
         let found = self.call(S::read_snapshot)?;
         if found != self.model.snapshot {
-            let describe = |bytes: &Vec<u8>| format!("{} bytes", bytes.len());
             let difference = difference([&found, &self.model.snapshot], describe);
             return Err(Violation::new(Snapshot, format!("read_snapshot returns {difference}")));
         }

@@ -1,11 +1,13 @@
 //! Random values, with the sizes and the optional fields that storages tend to get wrong.
 
 use quorate_types::{
-    ControlRecord, Endpoint, Epoch, KRaftVersion, NodeId, Offset, ReplicaKey, Rng, VersionRange,
-    Voter,
+    ControlRecord, Endpoint, Epoch, KRaftVersion, NodeId, Offset, Rng, VersionRange, Voter,
 };
 
-use crate::{ElectionState, RaftBatch, RaftPayload};
+use crate::{RaftBatch, RaftPayload};
+
+/// A real election state has 120 bytes besides its cluster id.
+const MAX_ELECTION_BYTES: usize = 400;
 
 /// Mostly a few bytes, and sometimes more than fit into a page or a 16-bit length.
 pub(super) fn random_bytes(rng: &mut Rng) -> Vec<u8> {
@@ -25,21 +27,12 @@ pub(super) fn random_snapshot(rng: &mut Rng) -> Vec<u8> {
     bytes
 }
 
-/// Changes some of the fields, and often only one.
-pub(super) fn next_election(rng: &mut Rng, mut election: ElectionState) -> ElectionState {
-    if rng.one_in(2) {
-        let epoch = Epoch(election.epoch.0 + [1, 1, 70_000][rng.index(3)]);
-        election = ElectionState { epoch, leader: None, voted: None, ..election };
-    }
-
-    let node = NodeId([0, 2, i32::MAX][rng.index(3)]);
-    match rng.below(4) {
-        0 => election.leader = Some(node),
-        1 => election.voted = Some(ReplicaKey::new(node, None)),
-        2 => election.voted = Some(ReplicaKey::new(node, Some(rng.uuid().into()))),
-        _ => election.incarnation += [1, 70_000][rng.index(2)],
-    }
-    election
+/// Successive states differ in their length, so a storage that does not cut its file is noticed.
+pub(super) fn random_election(rng: &mut Rng) -> Vec<u8> {
+    let mut bytes = rng.uuid().as_bytes().to_vec();
+    bytes.extend(random_bytes(rng));
+    bytes.truncate(MAX_ELECTION_BYTES);
+    bytes
 }
 
 pub(super) fn random_batch<P: RaftPayload>(

@@ -6,13 +6,13 @@ use std::convert::Infallible;
 use quorate_types::Offset;
 
 use super::{RaftPayload, RaftStorage};
-use crate::{ElectionState, RaftBatch};
+use crate::RaftBatch;
 
 /// A [`RaftStorage`] in memory, for tests and for observers. A real voter must not use it, because
 /// the voter would forget its vote and its records at a restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemoryRaftStorage<P = Vec<u8>> {
-    pub(crate) election: Option<ElectionState>,
+    pub(crate) election: Option<Vec<u8>>,
     pub(crate) snapshot: Option<Vec<u8>>,
     pub(crate) log: BTreeMap<Offset, RaftBatch<P>>,
 }
@@ -27,12 +27,12 @@ impl<P: RaftPayload + Clone> RaftStorage for MemoryRaftStorage<P> {
     type Payload = P;
     type Error = Infallible;
 
-    fn read_election(&mut self) -> Result<Option<ElectionState>, Infallible> {
-        Ok(self.election)
+    fn read_election(&mut self) -> Result<Option<Vec<u8>>, Infallible> {
+        Ok(self.election.clone())
     }
 
-    fn save_election(&mut self, election: ElectionState) -> Result<(), Infallible> {
-        self.election = Some(election);
+    fn save_election(&mut self, election: &[u8]) -> Result<(), Infallible> {
+        self.election = Some(election.to_vec());
         Ok(())
     }
 

@@ -1,19 +1,29 @@
 //! Runs Raft on a storage of your own: the trait, and the types around it.
 
+mod encoding;
+mod identity;
 mod memory;
 mod snapshot;
 mod stored_raft;
 
 use std::error::Error;
 
-use quorate_types::Offset;
+use quorate_types::{NodeId, Offset, ReplicaKey};
 
+pub use self::identity::StorageIdentity;
 pub use self::memory::MemoryRaftStorage;
 pub use self::stored_raft::{CommittedData, StoredRaft};
-use crate::{ElectionState, FatalError, PersistentStateError, RaftBatch};
+use crate::{FatalError, PersistentStateError, RaftBatch};
 
-/// The durable state of one node: its election state, its latest snapshot, and its log. The log is
-/// an ordered map from the `base` offset of each batch to the whole batch.
+/// Ends each error after which an operator may want to replace the disk. The library cannot check
+/// these rules, because an empty storage does not show what it has replaced.
+const REPLACEMENT_RULES: &str = "To replace a lost or damaged storage, format an empty one with \
+    the same cluster id, a new random directory id and no initial voters, while a majority of the \
+    voters runs. If the voters are static, a voter's storage cannot be replaced safely";
+
+/// The durable state of one node: its election state, its latest snapshot, and its log. The first
+/// two are byte strings, which have a version and a checksum of their own. The log is an ordered
+/// map from the `base` offset of each batch to the whole batch.
 ///
 /// [`StoredRaft`] makes all calls. The feature `conformance` adds a test suite for this trait.
 ///
@@ -38,17 +48,18 @@ pub trait RaftStorage {
     /// For example `std::io::Error` or `anyhow::Error`.
     type Error: Into<Box<dyn Error + Send + Sync>>;
 
-    /// The latest saved election state, with all its fields; `None` in a new storage.
-    fn read_election(&mut self) -> Result<Option<ElectionState>, Self::Error>;
+    /// The latest saved election state; `None` in a new storage.
+    fn read_election(&mut self) -> Result<Option<Vec<u8>>, Self::Error>;
 
-    /// Replaces the election state.
-    fn save_election(&mut self, election: ElectionState) -> Result<(), Self::Error>;
+    /// Replaces the election state. The bytes contain the epoch, the vote and the
+    /// [`StorageIdentity`].
+    fn save_election(&mut self, election: &[u8]) -> Result<(), Self::Error>;
 
     /// The latest saved snapshot; `None` in a new storage.
     fn read_snapshot(&mut self) -> Result<Option<Vec<u8>>, Self::Error>;
 
-    /// Replaces the snapshot, and leaves the log as it is. The bytes include the snapshot's id, its
-    /// voters and a checksum.
+    /// Replaces the snapshot, and leaves the log as it is. The bytes include the snapshot's id and
+    /// its voters.
     fn save_snapshot(&mut self, snapshot: &[u8]) -> Result<(), Self::Error>;
 
     /// The first batch with `base >= from`, if there is one.
@@ -119,18 +130,64 @@ pub enum RaftStorageError {
     /// The storage has not returned the batch that was appended at this offset.
     #[error("the storage has lost or changed the batch at offset {0}, or no batch begins there")]
     MissingBatch(Offset),
-    /// The stored snapshot does not match its checksum.
-    #[error("the stored snapshot is damaged; let this node join again with a new, empty storage")]
-    DamagedSnapshot,
+    /// A stored value does not match its checksum, or is missing beside other data.
+    #[error("the stored {part} is damaged or missing. {REPLACEMENT_RULES}")]
+    Damaged {
+        /// The election state or the snapshot.
+        part: &'static str,
+    },
+    /// A stored value, or the leader's snapshot, is intact but has a format that this version of
+    /// the crate does not know.
+    #[error(
+        "a newer version of quorate-raft has written the {part}, in format {version}; keep the \
+         storage as it is, and start this node with the newer version"
+    )]
+    NewerFormat {
+        /// The election state or the snapshot.
+        part: &'static str,
+        /// The version of its format.
+        version: i64,
+    },
     /// The snapshot that has arrived is not the one that the leader has offered.
     #[error("the leader's snapshot was damaged on its way; this node's log is unchanged")]
     DamagedTransfer,
+    /// [`StoredRaft::format`] has not been called for this storage, or has not completed.
+    #[error(
+        "the storage is not formatted. If this node has run before, check that its disk is \
+         mounted; otherwise format it once. {REPLACEMENT_RULES}"
+    )]
+    NotFormatted,
+    /// The storage was formatted for another cluster, node id or directory id.
+    #[error(
+        "the storage belongs to {stored}, but this is node {local} of the cluster {cluster_id}; \
+         check these ids, and the location of the storage"
+    )]
+    ForeignStorage {
+        /// The identity in the storage.
+        stored: Box<StorageIdentity>,
+        /// The cluster id that was passed to [`StoredRaft::open`].
+        cluster_id: String,
+        /// The value of [`Config::local`](crate::Config::local).
+        local: ReplicaKey,
+    },
     /// Only a new storage can be formatted.
-    #[error("the storage is in use already, and was not formatted")]
+    #[error("the storage is in use already, so formatting it was refused")]
     NotEmpty,
+    /// Initial voters were given for a storage that is not one of them.
+    #[error(
+        "the initial voters do not include node {0}, with this directory id; format a node that \
+         joins later, or a replaced disk, without initial voters"
+    )]
+    NotAnInitialVoter(ReplicaKey),
+    /// An initial voter lacks its directory id.
+    #[error(
+        "the initial voter {0} has no directory id, so the quorum could not notice a replacement \
+         of its disk; draw the directory ids of all initial voters before you format them"
+    )]
+    VoterWithoutDirectory(NodeId),
     /// The stored state contradicts itself.
-    #[error(transparent)]
-    Inconsistent(#[from] PersistentStateError),
+    #[error("{0}. {REPLACEMENT_RULES}")]
+    Inconsistent(PersistentStateError),
     /// Raft has stopped, or would stop if it accepted the call.
     #[error(transparent)]
     Fatal(#[from] FatalError),

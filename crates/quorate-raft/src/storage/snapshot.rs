@@ -1,14 +1,22 @@
 //! The bytes of a snapshot, in the storage and on the network.
 //!
 //! They consist of the format's version, the snapshot's id, the `kraft.version`, the voters, the
-//! application's data, and a checksum of all that. Each number takes eight bytes, big-endian.
+//! application's data, and a checksum; see `encoding.rs`.
 
 use quorate_types::{
-    DirectoryId, Endpoint, KRaftVersion, NodeId, OffsetAndEpoch, Uuid, VersionRange, Voter,
-    VoterSet,
+    Endpoint, KRaftVersion, NodeId, OffsetAndEpoch, VersionRange, Voter, VoterSet,
 };
 
-const FORMAT_VERSION: i64 = 1;
+use super::RaftStorageError;
+use super::encoding::{
+    header, put_checksum, put_directory, put_number, put_string, take_directory, take_number,
+    take_string, verify,
+};
+
+/// The name of this value in errors.
+pub(super) const SNAPSHOT: &str = "snapshot";
+
+const CHECKSUM_BYTES: usize = size_of::<u64>();
 
 pub(super) struct Snapshot {
     pub id: OffsetAndEpoch,
@@ -24,8 +32,7 @@ impl Snapshot {
         let voters =
             if version == KRaftVersion::STATIC { VoterSet::default() } else { voters.clone() };
 
-        let mut bytes = Vec::new();
-        put_number(&mut bytes, FORMAT_VERSION);
+        let mut bytes = header();
         put_number(&mut bytes, id.offset.0);
         put_number(&mut bytes, id.epoch.0);
         put_number(&mut bytes, version.0);
@@ -33,92 +40,67 @@ impl Snapshot {
         voters.iter().for_each(|(id, voter)| put_voter(&mut bytes, id, voter));
 
         let data_start = bytes.len();
-        bytes.reserve_exact(data.len() + size_of::<u64>());
+        bytes.reserve_exact(data.len() + CHECKSUM_BYTES);
         bytes.extend_from_slice(data);
-        bytes.extend(checksum(&bytes).to_be_bytes());
+        put_checksum(&mut bytes);
         Snapshot { id, version, voters, bytes, data_start }
     }
 
-    /// Returns `None` if the bytes are damaged.
-    pub fn decode(bytes: Vec<u8>) -> Option<Snapshot> {
-        let (content, stored_checksum) = bytes.split_last_chunk()?;
-        let rest = &mut &*content;
-        if checksum(content) != u64::from_be_bytes(*stored_checksum)
-            || take_number(rest) != Some(FORMAT_VERSION)
-        {
-            return None;
-        }
+    pub fn decode(bytes: Vec<u8>) -> Result<Snapshot, RaftStorageError> {
+        let rest = &mut verify(SNAPSHOT, &bytes)?;
+        let (id, version, voters) =
+            take_fields(rest).ok_or(RaftStorageError::Damaged { part: SNAPSHOT })?;
 
-        let id = OffsetAndEpoch::new(take_number(rest)?, take_number(rest)?);
-        let version = KRaftVersion(take_number(rest)?);
-        let voters =
-            (0..take_number::<usize>(rest)?).map(|_| take_voter(rest)).collect::<Option<_>>()?;
-
-        let data_start = content.len() - rest.len();
-        Some(Snapshot { id, version, voters, bytes, data_start })
+        let data_start = bytes.len() - CHECKSUM_BYTES - rest.len();
+        Ok(Snapshot { id, version, voters, bytes, data_start })
     }
 
     /// The application's part.
     pub fn data(&self) -> &[u8] {
-        &self.bytes[self.data_start..self.bytes.len() - size_of::<u64>()]
+        &self.bytes[self.data_start..self.bytes.len() - CHECKSUM_BYTES]
     }
 }
 
-/// FNV-1a, because this crate has no dependency with a CRC.
-fn checksum(bytes: &[u8]) -> u64 {
-    let add = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, add)
+fn take_fields(rest: &mut &[u8]) -> Option<(OffsetAndEpoch, KRaftVersion, VoterSet)> {
+    let id = OffsetAndEpoch::new(take_number(rest)?, take_number(rest)?);
+    let version = KRaftVersion(take_number(rest)?);
+    let voter_count: usize = take_number(rest)?;
+    let voters = (0..voter_count).map(|_| take_voter(rest)).collect::<Option<_>>()?;
+    Some((id, version, voters))
 }
 
 fn put_voter(bytes: &mut Vec<u8>, id: NodeId, voter: &Voter) {
     put_number(bytes, id.0);
-    put_slice(bytes, voter.directory.as_ref().map_or(&[], |directory| directory.0.as_bytes()));
+    put_directory(bytes, voter.directory);
     put_number(bytes, voter.kraft_versions.min);
     put_number(bytes, voter.kraft_versions.max);
 
     put_number(bytes, voter.endpoints.len() as i64);
     for Endpoint { name, host, port } in &voter.endpoints {
-        put_slice(bytes, name.as_bytes());
-        put_slice(bytes, host.as_bytes());
+        put_string(bytes, name);
+        put_string(bytes, host);
         put_number(bytes, *port);
     }
 }
 
 fn take_voter(rest: &mut &[u8]) -> Option<(NodeId, Voter)> {
     let id = NodeId(take_number(rest)?);
-    let directory = take_slice(rest)?.try_into().ok().map(Uuid::from_bytes).map(DirectoryId);
+    let directory = take_directory(rest)?;
     let kraft_versions = VersionRange { min: take_number(rest)?, max: take_number(rest)? };
 
     let mut endpoints = Vec::new();
     for _ in 0..take_number::<usize>(rest)? {
-        let name = str::from_utf8(take_slice(rest)?).ok()?.to_owned();
-        let host = str::from_utf8(take_slice(rest)?).ok()?.to_owned();
+        let name = take_string(rest)?;
+        let host = take_string(rest)?;
         endpoints.push(Endpoint { name, host, port: take_number(rest)? });
     }
     Some((id, Voter { directory, endpoints, kraft_versions }))
 }
 
-fn put_number(bytes: &mut Vec<u8>, number: impl Into<i64>) {
-    bytes.extend(number.into().to_be_bytes());
-}
-
-fn take_number<T: TryFrom<i64>>(rest: &mut &[u8]) -> Option<T> {
-    let bytes = rest.split_off(..size_of::<i64>())?;
-    i64::from_be_bytes(bytes.try_into().ok()?).try_into().ok()
-}
-
-fn put_slice(bytes: &mut Vec<u8>, slice: &[u8]) {
-    put_number(bytes, slice.len() as i64);
-    bytes.extend_from_slice(slice);
-}
-
-fn take_slice<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length: usize = take_number(rest)?;
-    rest.split_off(..length)
-}
-
 #[cfg(test)]
 mod tests {
+    use quorate_types::{DirectoryId, Uuid};
+
     use super::*;
 
     #[test]
@@ -140,22 +122,11 @@ mod tests {
         );
 
         for position in 0..bytes.len() {
-            let mut damaged = bytes.clone();
-            damaged[position] ^= 0x40;
-            assert!(Snapshot::decode(damaged).is_none());
-            assert!(Snapshot::decode(bytes[..position].to_vec()).is_none());
-        }
-    }
-
-    #[test]
-    fn an_intact_snapshot_of_another_format_version_is_refused() {
-        let id = OffsetAndEpoch::new(1, 1);
-        let original = Snapshot::new(id, KRaftVersion::STATIC, &VoterSet::default(), &[]).bytes;
-
-        for version in [FORMAT_VERSION, FORMAT_VERSION + 1] {
-            let mut bytes = [&version.to_be_bytes(), &original[8..original.len() - 8]].concat();
-            bytes.extend(checksum(&bytes).to_be_bytes());
-            assert_eq!(Snapshot::decode(bytes).is_some(), version == FORMAT_VERSION);
+            let mut flipped = bytes.clone();
+            flipped[position] ^= 0x40;
+            for damaged in [flipped, bytes[..position].to_vec()] {
+                assert!(matches!(Snapshot::decode(damaged), Err(RaftStorageError::Damaged { .. })));
+            }
         }
     }
 }

@@ -11,12 +11,13 @@ use std::{fmt, mem};
 
 use quorate_types::{Epoch, KRaftVersion, MonoTime, Offset, OffsetAndEpoch, Rng, VoterSet};
 
-use super::snapshot::Snapshot;
-use super::{RaftPayload, RaftStorage, RaftStorageError, failed};
+use super::identity::ELECTION_STATE;
+use super::snapshot::{SNAPSHOT, Snapshot};
+use super::{RaftPayload, RaftStorage, RaftStorageError, StorageIdentity, failed};
 use crate::rpc::{FetchResult, FetchSnapshotResponse, PeerResponse, Response};
 use crate::{
-    Config, DiskOp, DiskSeq, LogSummary, PersistentState, Raft, RaftBatch, RaftInput, RaftOutput,
-    RequestId,
+    Config, DiskOp, DiskSeq, ElectionState, LogSummary, PersistentState, Raft, RaftBatch,
+    RaftInput, RaftOutput, RequestId,
 };
 
 /// Estimates of what a batch takes in a message besides its payload.
@@ -36,14 +37,27 @@ const MAX_TRANSFER_TIME: Duration = Duration::from_secs(600);
 /// your system, use `Raft` alone and execute its [`DiskOp`]s yourself.
 ///
 /// ```
-/// use quorate_raft::{CommittedData, Config, MemoryRaftStorage, RaftBatch, StoredRaft};
+/// use quorate_raft::{
+///     CommittedData, Config, MemoryRaftStorage, RaftBatch, StorageIdentity, StoredRaft,
+/// };
 /// use quorate_types::{MonoTime, NodeId, ReplicaKey, Rng, VoterSet};
 ///
+/// // Once, when the disk is new. A real node seeds the generator from the operating system.
+/// let mut rng = Rng::new(1);
+/// let cluster_id = rng.uuid().to_string();
+/// let identity = StorageIdentity {
+///     cluster_id: cluster_id.clone(),
+///     node_id: NodeId(1),
+///     directory_id: rng.uuid().into(),
+/// };
+/// let mut storage = MemoryRaftStorage::default();
+/// StoredRaft::format(&mut storage, &identity, None)?;
+///
+/// // At each start. The storage supplies the directory id.
 /// let now = MonoTime::ZERO;
 /// let config = Config::new(ReplicaKey::new(NodeId(1), None));
-/// let storage = MemoryRaftStorage::default();
-/// let voters = Some(VoterSet::of_ids([1]));
-/// let mut node = StoredRaft::open(config, storage, voters, Rng::new(1), now)?;
+/// let static_voters = Some(VoterSet::of_ids([1]));
+/// let mut node = StoredRaft::open(storage, &cluster_id, config, static_voters, rng, now)?;
 ///
 /// // A single voter elects itself, and has nothing to send.
 /// while node.poll(now)?.is_some() {}
@@ -59,15 +73,17 @@ const MAX_TRANSFER_TIME: Duration = Duration::from_secs(600);
 pub struct StoredRaft<S: RaftStorage> {
     raft: Raft<S::Payload>,
     storage: S,
-    snapshot: Option<Arc<Snapshot>>,
+    identity: StorageIdentity,
+    /// At first the empty snapshot `0@0`, which formatting has stored.
+    snapshot: Arc<Snapshot>,
     transfers: BTreeMap<OffsetAndEpoch, Transfer>,
     /// The chunks of the leader's snapshot. After a crash, Raft fetches them again.
     partial_snapshot: Vec<u8>,
     /// Raft learns of a new start only after its pending outputs.
     log_start: Offset,
     /// The epoch in the election state that was saved last, and in the one that is durable.
-    saved_epoch: Option<Epoch>,
-    durable_epoch: Option<Epoch>,
+    saved_epoch: Epoch,
+    durable_epoch: Epoch,
     has_unsynced_changes: bool,
     /// The last executed operation, until it is reported as durable.
     unreported_seq: Option<DiskSeq>,
@@ -98,65 +114,115 @@ pub enum CommittedData<'a, P> {
 }
 
 impl<S: RaftStorage> StoredRaft<S> {
-    /// Stores the initial voters of a quorum whose voters can change (KIP-853). Each of these
-    /// voters needs this once, when you create the cluster. A later node can use bootstrap servers
-    /// instead. Never name a replaced disk as an initial voter, or it would start a second cluster.
+    /// Prepares an empty storage. Every node needs this once, as a step of its own: a start that
+    /// formatted an empty storage could not tell a new node from a voter that has lost its disk.
+    ///
+    /// | The node | `initial_voters` |
+    /// |---|---|
+    /// | is one of the first voters of a new cluster | all these voters, the same on each of them |
+    /// | joins later, only observes, or has a replaced disk | `None`; it finds the leader through its [bootstrap servers](Config::bootstrap_server_count) |
+    /// | belongs to a cluster whose voters never change | `None`; pass the voters to [`open`](Self::open) |
+    ///
+    /// **A replaced disk needs a new random directory id and no initial voters.** With its old
+    /// directory id, or as an initial voter, the node would vote although it has forgotten the
+    /// records that it has acknowledged, and the quorum could lose them. A static quorum ignores
+    /// directory ids, so the disk of a static voter cannot be replaced safely. This function cannot
+    /// check these rules.
     ///
     /// # Errors
-    /// If the storage is not empty, or fails.
-    pub fn format(storage: &mut S, voters: &VoterSet) -> Result<(), RaftStorageError> {
+    /// If the storage is not empty, or fails. After a failure or a crash, you can format it again.
+    /// Also if an initial voter has no directory id, or if `identity` is not among them.
+    pub fn format(
+        storage: &mut S,
+        identity: &StorageIdentity,
+        initial_voters: Option<&VoterSet>,
+    ) -> Result<(), RaftStorageError> {
         if storage.read_election().map_err(failed("read_election"))?.is_some()
-            || storage.read_snapshot().map_err(failed("read_snapshot"))?.is_some()
-            || storage.read_batch(Offset::ZERO).map_err(failed("read_batch"))?.is_some()
+            || has_records(storage)?
         {
             return Err(RaftStorageError::NotEmpty);
         }
 
-        let snapshot = Snapshot::new(OffsetAndEpoch::default(), KRaftVersion::DYNAMIC, voters, &[]);
+        let start = OffsetAndEpoch::default();
+        let snapshot = match initial_voters {
+            Some(voters) => {
+                identity.validate_initial_voters(voters)?;
+                Snapshot::new(start, KRaftVersion::DYNAMIC, voters, &[])
+            }
+            None => Snapshot::new(start, KRaftVersion::STATIC, &VoterSet::default(), &[]),
+        };
         storage.save_snapshot(&snapshot.bytes).map_err(failed("save_snapshot"))?;
+        storage.sync().map_err(failed("sync"))?;
+
+        // The identity becomes durable last, so that a storage which opens has its initial voters.
+        let election = identity.encode_with(ElectionState::default());
+        storage.save_election(&election).map_err(failed("save_election"))?;
         storage.sync().map_err(failed("sync"))
     }
 
-    /// Starts or restarts a node. Pass `static_voters` only if the voters never change. See
-    /// [`Raft::new`] for the other arguments, and call [`poll`](Self::poll) next.
+    /// Starts or restarts a node on a [formatted](Self::format) storage. Call [`poll`](Self::poll)
+    /// next.
+    ///
+    /// Leave the directory id in [`Config::local`] empty, because the storage supplies it. Pass
+    /// `static_voters` only if the voters never change. See [`Raft::new`] for `rng` and `now`.
+    ///
+    /// Raft's messages contain no cluster id, so your transport must still send `cluster_id` and
+    /// refuse the messages of other clusters.
     ///
     /// # Errors
-    /// If the storage fails, or its content is damaged.
+    /// If the storage is not formatted, or was formatted for another cluster, node id or directory
+    /// id. Also if it fails, is damaged, or was written by a newer version of this crate.
     pub fn open(
-        config: Config,
         mut storage: S,
+        cluster_id: &str,
+        mut config: Config,
         static_voters: Option<VoterSet>,
         rng: Rng,
         now: MonoTime,
     ) -> Result<StoredRaft<S>, RaftStorageError> {
         // Raft treats what it finds as durable, but the last process may have died before its sync.
         storage.sync().map_err(failed("sync"))?;
-        let election = storage.read_election().map_err(failed("read_election"))?;
-        let snapshot = match storage.read_snapshot().map_err(failed("read_snapshot"))? {
-            Some(bytes) => Some(Snapshot::decode(bytes).ok_or(RaftStorageError::DamagedSnapshot)?),
-            None => None,
-        };
 
-        let log = summarize_log(&mut storage, snapshot.as_ref())?;
+        let (identity, election) = read_identity(&mut storage)?;
+        if identity.cluster_id != cluster_id || !identity.replica_key().matches(config.local) {
+            return Err(RaftStorageError::ForeignStorage {
+                stored: Box::new(identity),
+                cluster_id: cluster_id.to_owned(),
+                local: config.local,
+            });
+        }
+        config.local = identity.replica_key();
+
+        let snapshot = storage.read_snapshot().map_err(failed("read_snapshot"))?;
+        let snapshot =
+            Snapshot::decode(snapshot.ok_or(RaftStorageError::Damaged { part: SNAPSHOT })?)?;
+        let log = summarize_log(&mut storage, &snapshot)?;
         let log_start = log.start;
-        let raft = Raft::new(config, PersistentState { election, log, static_voters }, rng, now)?;
+
+        let state = PersistentState { election: Some(election), log, static_voters };
+        let raft = Raft::new(config, state, rng, now).map_err(RaftStorageError::Inconsistent)?;
         storage.delete_before(log_start).map_err(failed("delete_before"))?;
 
-        let epoch = election.map(|election| election.epoch);
         Ok(StoredRaft {
             raft,
             storage,
-            snapshot: snapshot.map(Arc::new),
+            identity,
+            snapshot: Arc::new(snapshot),
             transfers: BTreeMap::new(),
             partial_snapshot: Vec::new(),
             log_start,
-            saved_epoch: epoch,
-            durable_epoch: epoch,
+            saved_epoch: election.epoch,
+            durable_epoch: election.epoch,
             has_unsynced_changes: false,
             unreported_seq: None,
             reports: VecDeque::new(),
             failure: None,
         })
+    }
+
+    /// The identity that formatting has stored.
+    pub fn identity(&self) -> &StorageIdentity {
+        &self.identity
     }
 
     /// The state of Raft.
@@ -251,7 +317,7 @@ impl<S: RaftStorage> StoredRaft<S> {
             return Ok(None);
         }
         if from < self.log_start {
-            let snapshot = self.snapshot.as_ref().ok_or(RaftStorageError::MissingBatch(from))?;
+            let snapshot = &self.snapshot;
             return Ok(Some(CommittedData::Snapshot { id: snapshot.id, data: snapshot.data() }));
         }
 
@@ -275,7 +341,7 @@ impl<S: RaftStorage> StoredRaft<S> {
         id: OffsetAndEpoch,
         data: &[u8],
     ) -> Result<(), RaftStorageError> {
-        let previous = self.snapshot.as_ref().map(|snapshot| snapshot.id).unwrap_or_default();
+        let previous = self.snapshot.id;
         if id.offset <= previous.offset {
             return Ok(());
         }
@@ -308,7 +374,7 @@ impl<S: RaftStorage> StoredRaft<S> {
 
     /// The end of the latest snapshot, or zero. It tells you when the next snapshot is due.
     pub fn snapshot_end(&self) -> Offset {
-        self.snapshot.as_ref().map_or(Offset::ZERO, |snapshot| snapshot.id.offset)
+        self.snapshot.id.offset
     }
 
     /// After a failed write or sync, the kernel may drop the unwritten pages. A later sync that
@@ -340,8 +406,9 @@ impl<S: RaftStorage> StoredRaft<S> {
     fn write(&mut self, op: &DiskOp<S::Payload>) -> Result<(), RaftStorageError> {
         match op {
             DiskOp::SaveElection(election) => {
-                self.saved_epoch = Some(election.epoch);
-                self.change().save_election(*election).map_err(failed("save_election"))?;
+                self.saved_epoch = election.epoch;
+                let bytes = self.identity.encode_with(*election);
+                self.change().save_election(&bytes).map_err(failed("save_election"))?;
             }
 
             DiskOp::Append(batches) => self.append(batches)?,
@@ -363,16 +430,18 @@ impl<S: RaftStorage> StoredRaft<S> {
 
     fn append(&mut self, batches: &[RaftBatch<S::Payload>]) -> Result<(), RaftStorageError> {
         // After a crash, a log that is newer than the election state would look like a lost vote.
-        if batches.last().map(|batch| batch.epoch) > self.durable_epoch {
+        if batches.last().is_some_and(|batch| batch.epoch > self.durable_epoch) {
             self.sync()?;
         }
         self.change().append(batches).map_err(failed("append"))
     }
 
     fn install_snapshot(&mut self, id: OffsetAndEpoch) -> Result<(), RaftStorageError> {
-        let snapshot = Snapshot::decode(mem::take(&mut self.partial_snapshot))
-            .filter(|snapshot| snapshot.id == id)
-            .ok_or(RaftStorageError::DamagedTransfer)?;
+        let snapshot = match Snapshot::decode(mem::take(&mut self.partial_snapshot)) {
+            Ok(snapshot) if snapshot.id == id => snapshot,
+            Err(error @ RaftStorageError::NewerFormat { .. }) => return Err(error),
+            _ => return Err(RaftStorageError::DamagedTransfer),
+        };
         let voters = Some(snapshot.voters.clone());
         let version = snapshot.version;
 
@@ -397,7 +466,7 @@ impl<S: RaftStorage> StoredRaft<S> {
         self.change().save_snapshot(&snapshot.bytes).map_err(failed("save_snapshot"))?;
         self.sync()?;
 
-        self.snapshot = Some(Arc::new(snapshot));
+        self.snapshot = Arc::new(snapshot);
         self.log_start = log_start;
         self.change().delete_before(log_start).map_err(failed("delete_before"))
     }
@@ -463,7 +532,7 @@ impl<S: RaftStorage> StoredRaft<S> {
 
     fn track_transfers(&mut self, response: &Response) {
         let now = self.raft.now;
-        let Some(latest) = &self.snapshot else { return };
+        let latest = &self.snapshot;
         let needed = match response {
             Response::FetchSnapshot(chunk) => chunk.id.offset,
             Response::Fetch(fetch) => match &fetch.body {
@@ -497,13 +566,34 @@ impl<S: RaftStorage> StoredRaft<S> {
 /// A batch with the number of bytes that it takes in a message.
 type SizedBatch<P> = (u64, RaftBatch<P>);
 
+fn read_identity<S: RaftStorage>(
+    storage: &mut S,
+) -> Result<(StorageIdentity, ElectionState), RaftStorageError> {
+    match storage.read_election().map_err(failed("read_election"))? {
+        Some(bytes) => StorageIdentity::decode(&bytes),
+        None if has_records(storage)? => Err(RaftStorageError::Damaged { part: ELECTION_STATE }),
+        None => Err(RaftStorageError::NotFormatted),
+    }
+}
+
+/// Whether the log or the snapshot has records. An interrupted formatting leaves only an empty
+/// snapshot.
+fn has_records<S: RaftStorage>(storage: &mut S) -> Result<bool, RaftStorageError> {
+    if let Some(bytes) = storage.read_snapshot().map_err(failed("read_snapshot"))?
+        && Snapshot::decode(bytes)?.id.offset > Offset::ZERO
+    {
+        return Ok(true);
+    }
+    Ok(storage.read_batch(Offset::ZERO).map_err(failed("read_batch"))?.is_some())
+}
+
 /// Reads the log from the end of the snapshot on, with one payload in memory at a time.
 fn summarize_log<S: RaftStorage>(
     storage: &mut S,
-    snapshot: Option<&Snapshot>,
+    snapshot: &Snapshot,
 ) -> Result<LogSummary, RaftStorageError> {
     let mut batches = Vec::new();
-    let mut next = snapshot.map_or(Offset::ZERO, |snapshot| snapshot.id.offset);
+    let mut next = snapshot.id.offset;
     while let Some(batch) = storage.read_batch(next).map_err(failed("read_batch"))? {
         if batch.base != next || !batch.has_valid_bounds() {
             return Err(RaftStorageError::MissingBatch(next));
@@ -512,16 +602,9 @@ fn summarize_log<S: RaftStorage>(
         batches.push(batch.with_payload(()));
     }
 
-    let Some(Snapshot { id, version, voters, bytes, .. }) = snapshot else {
-        return Ok(LogSummary::of_batches(&batches)?);
-    };
-    Ok(LogSummary::after_snapshot(
-        *id,
-        bytes.len() as u64,
-        Some(voters.clone()),
-        *version,
-        &batches,
-    )?)
+    let Snapshot { id, version, voters, bytes, .. } = snapshot;
+    LogSummary::after_snapshot(*id, bytes.len() as u64, Some(voters.clone()), *version, &batches)
+        .map_err(RaftStorageError::Inconsistent)
 }
 
 impl<S: RaftStorage> fmt::Debug for StoredRaft<S> {

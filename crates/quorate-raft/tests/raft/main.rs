@@ -28,6 +28,7 @@ mod serialization;
 mod simulation;
 mod slow_links;
 mod snapshots;
+mod storage_identity;
 mod stored_raft;
 mod test_node;
 mod trace;

@@ -9,32 +9,48 @@ use std::time::Duration;
 
 use quorate_raft::rpc::{self, FetchResult, Request, Response};
 use quorate_raft::{
-    CommittedData, Config, Destination, ElectionState, MemoryRaftStorage, OutboundId, RaftBatch,
-    RaftInput, RaftOutput, RaftStorage, RaftStorageError, RequestId, StoredRaft,
+    CommittedData, Config, Destination, MemoryRaftStorage, OutboundId, RaftBatch, RaftInput,
+    RaftOutput, RaftStorage, RaftStorageError, RequestId, StorageIdentity, StoredRaft,
 };
 use quorate_types::{
     Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, ReplicaKey, Rng, VoterSet,
 };
 
-const ELECTION: usize = 0;
-const SNAPSHOT: usize = 1;
-const LOG: usize = 2;
+use crate::storage_identity::with_next_format_version;
+
+pub const CLUSTER_ID: &str = "test";
+
+pub const ELECTION: usize = 0;
+pub const SNAPSHOT: usize = 1;
+pub const LOG: usize = 2;
 
 #[derive(Default)]
-struct DiskState {
-    written: [MemoryRaftStorage; 3],
-    durable: [MemoryRaftStorage; 3],
-    writes_until_failure: Option<u64>,
+pub struct DiskState {
+    pub written: [MemoryRaftStorage; 3],
+    pub durable: [MemoryRaftStorage; 3],
+    pub writes_until_failure: Option<u64>,
     fails_reads: bool,
     sync_count: usize,
 }
 
 #[derive(Clone, Default)]
-struct Disk(Rc<RefCell<DiskState>>);
+pub struct Disk(pub Rc<RefCell<DiskState>>);
 
 type DiskResult<T = ()> = Result<T, &'static str>;
 
+pub fn identity(id: usize) -> StorageIdentity {
+    let directory_id = Rng::new(id as u64).uuid().into();
+    StorageIdentity { cluster_id: CLUSTER_ID.into(), node_id: NodeId(id as i32), directory_id }
+}
+
 impl Disk {
+    /// The new disk of a static voter.
+    pub fn formatted(id: usize) -> Disk {
+        let mut disk = Disk::default();
+        StoredRaft::format(&mut disk, &identity(id), None).unwrap();
+        disk
+    }
+
     fn read<T>(
         &self,
         part: usize,
@@ -72,11 +88,11 @@ impl RaftStorage for Disk {
     type Payload = Vec<u8>;
     type Error = &'static str;
 
-    fn read_election(&mut self) -> DiskResult<Option<ElectionState>> {
+    fn read_election(&mut self) -> DiskResult<Option<Vec<u8>>> {
         self.read(ELECTION, |part| part.read_election())
     }
 
-    fn save_election(&mut self, election: ElectionState) -> DiskResult {
+    fn save_election(&mut self, election: &[u8]) -> DiskResult {
         self.write(ELECTION, |part| part.save_election(election))
     }
 
@@ -113,7 +129,7 @@ impl RaftStorage for Disk {
     }
 }
 
-fn open(
+pub fn open(
     id: usize,
     voter_count: usize,
     disk: &Disk,
@@ -124,7 +140,7 @@ fn open(
     config.max_fetch_bytes = 500;
     config.fetch_window = [1, 4, 4][id];
     let voters = Some(VoterSet::of_ids(0..voter_count as i32));
-    StoredRaft::open(config, disk.clone(), voters, Rng::new(now.0 + id as u64), now)
+    StoredRaft::open(disk.clone(), CLUSTER_ID, config, voters, Rng::new(now.0 + id as u64), now)
 }
 
 /// Appends two records, if the node leads.
@@ -204,7 +220,7 @@ impl Node {
 fn run_with_power_failures(seed: u64, count: usize) {
     let mut rng = Rng::new(seed);
     let mut now = MonoTime(seed);
-    let disks = Vec::from_iter((0..count).map(|_| Disk::default()));
+    let disks = Vec::from_iter((0..count).map(Disk::formatted));
     let start = |id: usize, now| Node::new(open(id, count, &disks[id], now).unwrap());
     let mut nodes = Vec::from_iter((0..count).map(|id| start(id, now)));
     let mut network = Network::default();
@@ -262,7 +278,8 @@ fn a_power_failure_at_any_call_loses_no_committed_record() {
 fn a_follower_catches_up_although_a_transfer_outlasts_several_snapshots() {
     const SLOW: usize = 2;
     let mut now = MonoTime::ZERO;
-    let mut nodes = [0, 1, SLOW].map(|id| Node::new(open(id, 3, &Disk::default(), now).unwrap()));
+    let mut nodes =
+        [0, 1, SLOW].map(|id| Node::new(open(id, 3, &Disk::formatted(id), now).unwrap()));
     let mut network = Network::default();
     let mut delayed = Vec::new();
 
@@ -294,7 +311,7 @@ fn a_follower_catches_up_although_a_transfer_outlasts_several_snapshots() {
 }
 
 /// A single voter with the committed batches 0..1, 1..3, 3..5 and 5..7.
-fn single_voter(disk: &Disk) -> StoredRaft<Disk> {
+pub fn single_voter(disk: &Disk) -> StoredRaft<Disk> {
     let mut node = open(0, 1, disk, MonoTime::ZERO).unwrap();
     while node.poll(MonoTime::ZERO).unwrap().is_some() {}
 
@@ -306,14 +323,14 @@ fn single_voter(disk: &Disk) -> StoredRaft<Disk> {
 
 #[test]
 fn one_sync_covers_a_group_of_appends() {
-    let disk = Disk::default();
+    let disk = Disk::formatted(0);
     assert_eq!(single_voter(&disk).raft().high_watermark(), Some(Offset(7)));
     assert_eq!(disk.0.borrow().sync_count, 1);
 }
 
 #[test]
 fn a_failed_read_stops_the_node_for_good() {
-    let disk = Disk::default();
+    let disk = Disk::formatted(0);
     let mut node = single_voter(&disk);
     disk.0.borrow_mut().fails_reads = true;
     node.read_committed(Offset(1)).unwrap_err();
@@ -324,8 +341,8 @@ fn a_failed_read_stops_the_node_for_good() {
 }
 
 #[test]
-fn a_refused_snapshot_or_format_changes_nothing() {
-    let mut disk = Disk::default();
+fn a_refused_snapshot_changes_nothing() {
+    let disk = Disk::formatted(0);
     single_voter(&disk);
     let mut node = single_voter(&disk);
     let before = disk.0.borrow().written.clone();
@@ -333,25 +350,8 @@ fn a_refused_snapshot_or_format_changes_nothing() {
     for (end, epoch) in [(2, 1), (3, 2), (99, 1)] {
         node.save_snapshot(OffsetAndEpoch::new(end, epoch), b"state").unwrap_err();
     }
-    StoredRaft::format(&mut disk, &VoterSet::of_ids([0])).unwrap_err();
     assert_eq!(disk.0.borrow().written, before);
     node.save_snapshot(OffsetAndEpoch::new(3, 1), b"state").unwrap();
-}
-
-#[test]
-fn a_storage_that_has_lost_a_part_does_not_start() {
-    for (part, reason) in [(ELECTION, "no longer knows its vote"), (SNAPSHOT, "batch at offset 0")]
-    {
-        let disk = Disk::default();
-        let mut node = single_voter(&disk);
-        for end in [3, 5] {
-            node.save_snapshot(OffsetAndEpoch::new(end, 1), b"state").unwrap();
-        }
-
-        disk.0.borrow_mut().written[part] = MemoryRaftStorage::default();
-        let error = open(0, 1, &disk, MonoTime::ZERO).unwrap_err().to_string();
-        assert!(error.contains(reason), "{error}");
-    }
 }
 
 #[test]
@@ -385,22 +385,8 @@ fn the_suite_names_the_lost_part_in_a_short_sequence() {
 }
 
 #[test]
-fn only_a_storage_without_a_vote_a_snapshot_and_records_is_formatted() {
-    let voters = VoterSet::of_ids([0]);
-    let mut used = Disk::default();
-    StoredRaft::format(&mut used, &voters).unwrap();
-    single_voter(&used);
-
-    for part in [ELECTION, SNAPSHOT, LOG] {
-        let mut disk = Disk::default();
-        disk.0.borrow_mut().written[part] = used.0.borrow().written[part].clone();
-        assert!(matches!(StoredRaft::format(&mut disk, &voters), Err(RaftStorageError::NotEmpty)));
-    }
-}
-
-#[test]
 fn a_snapshot_that_is_not_newer_than_the_last_is_ignored() {
-    let disk = Disk::default();
+    let disk = Disk::formatted(0);
     let mut node = single_voter(&disk);
     node.save_snapshot(OffsetAndEpoch::new(5, 1), b"state").unwrap();
     let before = disk.0.borrow().written.clone();
@@ -414,7 +400,7 @@ fn a_snapshot_that_is_not_newer_than_the_last_is_ignored() {
 #[test]
 fn a_stored_batch_of_another_epoch_or_without_records_is_not_applied() {
     for (count, epoch) in [(2, 2), (0, 1)] {
-        let mut disk = Disk::default();
+        let mut disk = Disk::formatted(0);
         let mut node = single_voter(&disk);
         disk.truncate(Offset(5)).unwrap();
         disk.append(&[RaftBatch::data(Offset(5), count, Epoch(epoch), Vec::new())]).unwrap();
@@ -427,7 +413,7 @@ fn a_stored_batch_of_another_epoch_or_without_records_is_not_applied() {
 #[test]
 fn a_log_with_a_gap_or_a_batch_without_records_does_not_open() {
     for (base, count) in [(6, 1), (5, 0)] {
-        let mut disk = single_voter(&Disk::default()).into_storage();
+        let mut disk = single_voter(&Disk::formatted(0)).into_storage();
         disk.truncate(Offset(5)).unwrap();
         disk.append(&[RaftBatch::data(Offset(base), count, Epoch(1), Vec::new())]).unwrap();
 
@@ -472,7 +458,7 @@ fn serve(
 #[test]
 fn a_response_from_an_earlier_epoch_or_for_deleted_records_is_sent_without_records() {
     // The restarted leader resigns into epoch 2, and wins epoch 3.
-    let disk = single_voter(&Disk::default()).into_storage();
+    let disk = single_voter(&Disk::formatted(0)).into_storage();
     let mut node = single_voter(&disk);
     for end in [3, 5] {
         node.save_snapshot(OffsetAndEpoch::new(end, 1), b"state").unwrap();
@@ -487,7 +473,7 @@ fn a_response_from_an_earlier_epoch_or_for_deleted_records_is_sent_without_recor
 
 #[test]
 fn a_fetch_of_a_lost_batch_stops_the_leader_but_a_fetch_within_a_batch_does_not() {
-    let mut disk = Disk::default();
+    let mut disk = Disk::formatted(0);
     let mut node = single_voter(&disk);
     assert_eq!(serve(&mut node, 1, 6).unwrap(), None);
 
@@ -499,7 +485,7 @@ fn a_fetch_of_a_lost_batch_stops_the_leader_but_a_fetch_within_a_batch_does_not(
 fn a_transfer_keeps_its_records_until_it_is_idle_for_30_seconds_or_ten_minutes_old() {
     for (used_at, saved_at, log_start) in [(0, 29, 1), (0, 30, 3), (590, 599, 1), (590, 600, 3)] {
         let time = |seconds| MonoTime::ZERO + Duration::from_secs(seconds);
-        let mut node = single_voter(&Disk::default());
+        let mut node = single_voter(&Disk::formatted(0));
         let offered = OffsetAndEpoch::new(1, 1);
         node.save_snapshot(offered, b"state").unwrap();
         node.peer_response(RequestId(0), fetch_response(1, FetchResult::Snapshot(offered)))
@@ -551,15 +537,19 @@ fn respond(
     }
 }
 
-/// The leader offers a snapshot that ends at `offered_end`, and sends the snapshot that ends at 8.
+/// The bytes of a snapshot that ends at 8.
+fn leader_snapshot() -> Vec<u8> {
+    let mut disk = single_voter(&Disk::formatted(0)).into_storage();
+    single_voter(&disk).save_snapshot(OffsetAndEpoch::new(8, 3), b"state").unwrap();
+    disk.read_snapshot().unwrap().unwrap()
+}
+
+/// The leader offers a snapshot that ends at `offered_end`, and sends `bytes`.
 fn transfer_snapshot(
     node: &mut StoredRaft<Disk>,
     offered_end: i64,
+    bytes: &[u8],
 ) -> Result<(), RaftStorageError> {
-    let mut disk = single_voter(&Disk::default()).into_storage();
-    single_voter(&disk).save_snapshot(OffsetAndEpoch::new(8, 3), b"state").unwrap();
-    let bytes = disk.read_snapshot().unwrap().unwrap();
-
     let id = OffsetAndEpoch::new(offered_end, 3);
     let chunk = rpc::FetchSnapshotResponse {
         error: ErrorCode::None,
@@ -570,16 +560,26 @@ fn transfer_snapshot(
         max_bytes: 100,
     };
     respond(node, fetch_response(3, FetchResult::Snapshot(id)), &[])?;
-    respond(node, Response::FetchSnapshot(chunk), &bytes)?;
+    respond(node, Response::FetchSnapshot(chunk), bytes)?;
     drain(node)
 }
 
 #[test]
 fn a_snapshot_with_another_id_than_offered_leaves_the_log_unchanged() {
-    let disk = Disk::default();
-    let result = transfer_snapshot(&mut new_follower(&disk), 9);
+    let disk = Disk::formatted(0);
+    let result = transfer_snapshot(&mut new_follower(&disk), 9, &leader_snapshot());
 
     assert!(matches!(result, Err(RaftStorageError::DamagedTransfer)));
+    assert_eq!(open(0, 3, &disk, MonoTime::ZERO).unwrap().raft().log_end(), Offset(11));
+}
+
+#[test]
+fn a_snapshot_of_a_newer_leader_is_not_reported_as_damaged() {
+    let disk = Disk::formatted(0);
+    let newer = with_next_format_version(&leader_snapshot());
+    let result = transfer_snapshot(&mut new_follower(&disk), 8, &newer);
+
+    assert!(matches!(result, Err(RaftStorageError::NewerFormat { version: 2, .. })));
     assert_eq!(open(0, 3, &disk, MonoTime::ZERO).unwrap().raft().log_end(), Offset(11));
 }
 
@@ -592,7 +592,7 @@ fn check_restarts(
 ) {
     for lost in [ELECTION, SNAPSHOT, LOG] {
         for writes in 0..10 {
-            let disk = Disk::default();
+            let disk = Disk::formatted(0);
             let mut node = start(&disk);
             disk.0.borrow_mut().writes_until_failure = Some(writes);
             assert!(action(&mut node).is_ok() || writes < 9, "the last run is complete");
@@ -608,7 +608,11 @@ fn check_restarts(
 
 #[test]
 fn an_interrupted_installation_leaves_the_old_log_its_truncation_or_the_snapshot() {
-    check_restarts(new_follower, |node| transfer_snapshot(node, 8), &[11, 9, 8]);
+    check_restarts(
+        new_follower,
+        |node| transfer_snapshot(node, 8, &leader_snapshot()),
+        &[11, 9, 8],
+    );
 }
 
 #[test]
@@ -618,7 +622,7 @@ fn a_single_voter_syncs_its_epoch_before_it_writes_its_first_record() {
 
 #[test]
 fn a_restart_syncs_what_it_finds_and_deletes_the_batches_before_the_snapshot() {
-    let mut disk = Disk::default();
+    let mut disk = Disk::formatted(0);
     single_voter(&disk).save_snapshot(OffsetAndEpoch::new(5, 1), b"state").unwrap();
     disk.append(&[RaftBatch::data(Offset(7), 1, Epoch(1), Vec::new())]).unwrap();
 

@@ -8,7 +8,7 @@ use quorate_types::NodeId;
 use raft_processes::failover::cluster::Cluster;
 use raft_processes::failover::databases::{self, DatabaseRequest};
 use raft_processes::failover::{broker, controller};
-use raft_processes::raft_node::{self, NodeArgs};
+use raft_processes::raft_node::{self, FormatArgs, RunArgs};
 
 /// A failover controller for databases. Without a command, starts six processes and shows
 /// failovers.
@@ -23,14 +23,14 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Create a cluster. Run this once, for its first controller.
-    Format(NodeArgs),
+    /// Prepare the empty directory of a node, and print the id of its cluster.
+    Format(FormatArgs),
     /// Run a controller, which becomes a voter by itself.
-    Controller(NodeArgs),
+    Controller(RunArgs),
     /// Run the agent of a database server.
     Broker {
         #[command(flatten)]
-        node: NodeArgs,
+        node: RunArgs,
         /// Servers with lower numbers become the primary first.
         #[arg(long)]
         priority: u32,
@@ -43,7 +43,10 @@ async fn main() -> Result<()> {
 
     let Args { max_level, command } = Args::parse();
     match command {
-        Some(Command::Format(node)) => raft_node::format(&node),
+        Some(Command::Format(args)) => {
+            println!("{}", raft_node::format(&args)?);
+            Ok(())
+        }
         Some(Command::Controller(node)) => {
             controller::run(&node, databases::config(max_level)).await
         }

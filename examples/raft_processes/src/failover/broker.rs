@@ -24,7 +24,7 @@ use quorate_types::{BrokerEpoch, IncarnationId, LeaderEpoch, NodeId, Offset, Top
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use crate::raft_node::{NodeArgs, RECORDS_PER_SNAPSHOT, RaftNode, new_rng};
+use crate::raft_node::{RECORDS_PER_SNAPSHOT, RaftNode, RunArgs, new_rng};
 use crate::transport::Message;
 
 /// The interval of heartbeats, health checks, and the reports of standbys.
@@ -60,17 +60,18 @@ struct Agent {
 }
 
 /// Runs until the process is killed, or the node must stop.
-pub async fn run(args: &NodeArgs, max_level: i16, priority: u32) -> Result<()> {
+pub async fn run(args: &RunArgs, max_level: i16, priority: u32) -> Result<()> {
     let node = RaftNode::start(args, false).await?;
     let incarnation = IncarnationId(new_rng()?.uuid());
-    let mut config = LifecycleConfig::new(NodeId(args.id), &args.cluster_id, incarnation);
-    config.address = Some(args.address.to_string());
+    let mut config = LifecycleConfig::new(NodeId(args.node.id), &args.cluster_id, incarnation);
+    config.address = Some(args.node.address.to_string());
     config.labels.insert("priority".to_owned(), priority.to_string());
     config.heartbeat_interval = INTERVAL;
     config.program_levels = ProgramLevels::new(1..=max_level);
 
     let loader = Loader::new(config.program_levels);
-    let storage = ReplicaStorageConfig::new(vec![(node.directory_id, args.directory.clone())]);
+    let directory = (node.stored.identity().directory_id, args.node.directory.clone());
+    let storage = ReplicaStorageConfig::new(vec![directory]);
     let broker = Broker::with_storage(config, Default::default(), storage);
     let mut agent =
         Agent { node, loader, broker, replicas: Replicas::default(), calls: JoinSet::new() };
@@ -89,7 +90,7 @@ pub async fn run(args: &NodeArgs, max_level: i16, priority: u32) -> Result<()> {
                 // Clear the request only if the database has lost nothing. If it may have lost its
                 // unsynced writes, exit without a graceful shutdown and start again. Otherwise the
                 // controller could elect this replica as a complete one.
-                BrokerInput::WantFence(args.directory.join("sick").exists())
+                BrokerInput::WantFence(args.node.directory.join("sick").exists())
             }
             request = agent.node.wait(agent.broker.deadline()) => {
                 if let Some((bytes, responder)) = request? {

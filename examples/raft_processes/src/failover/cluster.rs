@@ -27,6 +27,10 @@ impl Cluster {
     /// Creates a cluster, and waits until it has three voters and three unfenced brokers.
     pub async fn start(program: &Path) -> Result<Cluster> {
         let processes = Processes::create(program)?;
+        for id in VOTERS.into_iter().skip(1).chain(BROKERS) {
+            processes.format(id)?;
+        }
+
         let mut cluster = Cluster { processes, controllers: VOTERS.into(), max_level: 1 };
         cluster.start_nodes(VOTERS.into_iter().chain(BROKERS))?;
 

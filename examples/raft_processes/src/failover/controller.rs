@@ -13,7 +13,7 @@ use quorate_raft::CommittedData;
 use quorate_types::{IncarnationId, WallTime};
 use tokio::time::Instant;
 
-use crate::raft_node::{NodeArgs, RECORDS_PER_SNAPSHOT, RaftNode, new_rng};
+use crate::raft_node::{RECORDS_PER_SNAPSHOT, RaftNode, RunArgs, new_rng};
 use crate::transport::{MAX_MESSAGE_BYTES, Responder};
 
 const REGISTRATION_INTERVAL: Duration = Duration::from_millis(500);
@@ -26,7 +26,7 @@ struct Controller {
 }
 
 /// Runs until the process is killed, or the node must stop.
-pub async fn run(args: &NodeArgs, config: ControllerConfig) -> Result<()> {
+pub async fn run(args: &RunArgs, config: ControllerConfig) -> Result<()> {
     let started_at = Instant::now();
     let handler =
         QuorumController::new(&args.cluster_id, config).with_clock(move || started_at.elapsed());

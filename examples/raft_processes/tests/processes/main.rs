@@ -1,6 +1,7 @@
 //! Runs both programs in real processes, and kills, freezes and rolls back their nodes.
 #![cfg(unix)]
 
+use std::fs;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -82,6 +83,15 @@ impl Test {
         Ok(())
     }
 
+    /// Waits until a node ends by itself with an error, and returns its log.
+    async fn wait_for_failure(&mut self, id: i32) -> Result<String> {
+        let processes = &mut self.cluster.processes;
+        let process = &mut processes.running.get_mut(&id).unwrap().0;
+        let status = retry(async || process.try_wait()?.context("the node still runs")).await?;
+        assert!(!status.success());
+        processes.log(id)
+    }
+
     fn signal(&self, id: i32, signal: &str) {
         let command = format!("kill -{signal} {}", self.cluster.processes.running[&id].0.id());
         assert!(Command::new("sh").args(["-c", &command]).status().unwrap().success());
@@ -128,6 +138,7 @@ async fn slow_a_new_voter_joins_from_a_snapshot_and_counts_for_the_majority() ->
     let mut test = Test::start().await?;
     test.create(15).await?;
     test.cluster.controllers.push(4);
+    test.cluster.processes.format(4)?;
     test.cluster.start_nodes([4])?;
     test.cluster.processes.wait_for_line(4, "loading snapshot").await?;
     test.cluster.processes.wait_for_line(4, "4 voters").await?;
@@ -136,6 +147,28 @@ async fn slow_a_new_voter_joins_from_a_snapshot_and_counts_for_the_majority() ->
     test.create(25).await?;
     test.cluster.processes.kill(1);
     test.cluster.controllers.retain(|id| *id != 1);
+    test.create(3).await?;
+    test.kill_and_restart_all().await
+}
+
+#[tokio::test]
+#[ignore = "slow, so CI runs it"]
+async fn slow_the_first_voter_returns_with_a_replaced_disk_only_after_formatting() -> Result<()> {
+    let mut test = Test::start().await?;
+    test.cluster.processes.kill(1);
+    fs::remove_dir_all(test.cluster.processes.directory(1))?;
+
+    test.cluster.start_nodes([1])?;
+    let log = test.wait_for_failure(1).await?;
+    assert!(log.contains("the storage is not formatted"), "{log}");
+
+    test.cluster.processes.format(1)?;
+    test.cluster.start_nodes([1])?;
+    test.cluster.processes.wait_for_line(1, "3 voters, including this node").await?;
+
+    // Now every commit needs the new disk.
+    test.create(1).await?;
+    test.cluster.processes.kill(2);
     test.create(3).await?;
     test.kill_and_restart_all().await
 }
@@ -163,12 +196,8 @@ async fn slow_an_old_version_stops_at_a_finalized_level() -> Result<()> {
     test.cluster.max_level = 1;
     for id in [test.cluster.controllers[1], 11] {
         test.cluster.start_nodes([id])?;
-        let processes = &mut test.cluster.processes;
-        let process = &mut processes.running.get_mut(&id).unwrap().0;
-        let status = retry(async || process.try_wait()?.context("the old version runs on")).await?;
-
-        let log = processes.log(id)?;
-        assert!(!status.success() && log.contains("has finalized level 2"), "{log}");
+        let log = test.wait_for_failure(id).await?;
+        assert!(log.contains("has finalized level 2"), "{log}");
         assert!(!log.contains("routes:"), "{log}");
     }
     Ok(())

@@ -9,7 +9,7 @@ use std::{env, io};
 use anyhow::{Result, ensure};
 use clap::{Parser, Subcommand};
 use raft_processes::processes::{Processes, VOTERS, retry};
-use raft_processes::raft_node::{self, NodeArgs};
+use raft_processes::raft_node::{self, FormatArgs, RunArgs};
 
 use crate::node::Request;
 
@@ -22,10 +22,10 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Create a cluster. Run this once, for its first node.
-    Format(NodeArgs),
+    /// Prepare the empty directory of a node, and print the id of its cluster.
+    Format(FormatArgs),
     /// Run a node, which becomes a voter by itself.
-    Run(NodeArgs),
+    Run(RunArgs),
 }
 
 #[tokio::main]
@@ -33,7 +33,10 @@ async fn main() -> Result<()> {
     tracing_subscriber::fmt().with_writer(io::stderr).with_ansi(false).init();
 
     match Args::parse().command {
-        Some(Command::Format(node)) => raft_node::format(&node),
+        Some(Command::Format(args)) => {
+            println!("{}", raft_node::format(&args)?);
+            Ok(())
+        }
         Some(Command::Run(node)) => node::run(&node).await,
         None => demonstrate().await,
     }
@@ -41,6 +44,7 @@ async fn main() -> Result<()> {
 
 async fn demonstrate() -> Result<()> {
     let mut processes = Processes::create(env::current_exe()?)?;
+    VOTERS.into_iter().skip(1).try_for_each(|id| processes.format(id))?;
     VOTERS.into_iter().try_for_each(|id| processes.start(id, "run"))?;
     for id in VOTERS {
         processes.wait_for_line(id, "3 voters").await?;

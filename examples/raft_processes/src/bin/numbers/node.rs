@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use quorate_raft::{CommittedData, RaftBatch, Role};
 use quorate_types::OffsetAndEpoch;
-use raft_processes::raft_node::{NodeArgs, RECORDS_PER_SNAPSHOT, RaftNode};
+use raft_processes::raft_node::{RECORDS_PER_SNAPSHOT, RaftNode, RunArgs};
 use raft_processes::transport::Responder;
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ struct Numbers {
 }
 
 /// Runs until the process is killed, or the node must stop.
-pub async fn run(args: &NodeArgs) -> Result<()> {
+pub async fn run(args: &RunArgs) -> Result<()> {
     let mut node = RaftNode::start(args, true).await?;
     let mut state = Numbers::default();
     loop {
