@@ -4,9 +4,9 @@
 //! the `quorate` binary and the simulator run this type. You can give it your own replica placer,
 //! and your own [`manager`] with requests and replicated tables.
 //!
-//! The controller does no I/O. `quorate-engine` runs it on a replicated log: `RaftEngine` on
-//! `quorate-raft`, `Engine` on any other log, and `SingleNode` in tests. `docs/controller.md` and
-//! `examples/composed` show a whole cluster.
+//! The controller does no I/O. `RaftController` (feature `raft`) runs it on `quorate-raft`, with
+//! your own transport and storage. `quorate-engine` has `Engine` for any other log, and
+//! `SingleNode` for tests. `docs/controller.md` and `examples/composed` show a whole cluster.
 //!
 //! # Example
 //!
@@ -120,6 +120,8 @@ mod partitions;
 mod plugins;
 mod producer_ids;
 mod quorum_controller;
+#[cfg(feature = "raft")]
+mod raft_controller;
 pub mod records;
 mod rejection_log;
 pub mod replication;
@@ -145,6 +147,10 @@ pub use quorum_controller::config::{ControllerConfig, DelegationTokenConfig, Int
 pub use quorum_controller::soft_state::ControllerSoftState;
 pub use quorum_controller::tasks::ControllerTask;
 pub use quorum_controller::topics::protected_topics::ProtectedTopics;
+#[cfg(feature = "raft")]
+pub use raft_controller::{
+    RaftController, RaftControllerConfig, RaftControllerError, RaftControllerOutput,
+};
 pub use rejection_log::RejectionLog;
 pub use replication::replica_assignment::usable_brokers;
 

@@ -68,6 +68,8 @@ pub(crate) type Proposal<'a> = quorate_engine::Proposal<'a, QuorumController>;
 ///
 /// # What the driver does
 ///
+/// `RaftController` sends the registration for you.
+///
 /// | Duty of the driver | Failure if omitted |
 /// |---|---|
 /// | runs each [`BackgroundJob`](quorate_engine::BackgroundJob) | the balancer moves nothing, and the engine reports an error |

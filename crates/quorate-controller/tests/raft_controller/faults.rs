@@ -1,0 +1,296 @@
+//! Random crashes, network faults, voter changes and replaced disks, while clients write.
+//!
+//! - No node stops, except for a power failure, and each node starts again from its disk.
+//! - The active controller has every value that was acknowledged before it became active.
+//! - After the faults, all nodes are registered voters with equal images.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::Duration;
+
+use quorate_controller::manager::decode_response;
+use quorate_protocol::messages::Response;
+use quorate_raft::rpc::{self, RemoveVoterRequest};
+use quorate_raft::{RaftInput, RequestId};
+use quorate_types::{Epoch, NodeId, ReplicaKey};
+
+use crate::cluster::{Checked, Cluster, NODES, Store, VALUES, put_request};
+
+const SECOND: Duration = Duration::from_secs(1);
+const FAULTS_PER_SEED: usize = 25;
+
+#[test]
+fn no_acknowledged_request_is_lost_under_random_faults() {
+    run_seeds(0..6);
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_no_acknowledged_request_is_lost_with_more_seeds() {
+    run_seeds(6..60);
+}
+
+#[test]
+fn the_test_finds_a_storage_that_skips_its_syncs() {
+    let failures = [0, 1, 2, 3].map(|seed| {
+        let mut test = FaultTest::new(seed);
+        test.skips_syncs = true;
+        test.run().expect_err("the defect has gone unnoticed")
+    });
+    assert!(failures.iter().any(|failure| failure.contains("is lost")), "{failures:?}");
+}
+
+fn run_seeds(seeds: Range<u64>) {
+    let mut counts = Counts::default();
+    for seed in seeds {
+        let mut test = FaultTest { counts, ..FaultTest::new(seed) };
+        if let Err(failure) = test.run() {
+            panic!("seed {seed}, at {:?}: {failure}", test.cluster.now);
+        }
+
+        counts = test.counts;
+        counts.acknowledged += test.acknowledged.len();
+        counts.installed_snapshots += test.cluster.installed_snapshots;
+    }
+
+    println!("{counts:?}");
+    let Counts { acknowledged, installed_snapshots, crashes, replaced, added, removed } = counts;
+    let all = [acknowledged, installed_snapshots, crashes, replaced, added, removed];
+    assert!(all.iter().all(|count| *count >= 3), "an event is too rare: {counts:?}");
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Counts {
+    acknowledged: usize,
+    installed_snapshots: usize,
+    crashes: usize,
+    replaced: usize,
+    added: usize,
+    removed: usize,
+}
+
+struct FaultTest {
+    cluster: Cluster,
+    skips_syncs: bool,
+    /// A client sends each key once, so no retry hides a loss.
+    last_key: u64,
+    is_writing: bool,
+    acknowledged: BTreeSet<u64>,
+    /// The latest epoch whose active controller was checked for the acknowledged keys.
+    checked_epoch: Option<Epoch>,
+    /// The voter whose node has been stopped for good, until its removal is committed.
+    leaving: Option<ReplicaKey>,
+    counts: Counts,
+}
+
+impl FaultTest {
+    fn new(seed: u64) -> FaultTest {
+        let mut cluster = Cluster::format(seed);
+        cluster.limits.max_bytes_between_snapshots = 1_000;
+        FaultTest {
+            cluster,
+            skips_syncs: false,
+            last_key: 0,
+            is_writing: true,
+            acknowledged: BTreeSet::new(),
+            checked_epoch: None,
+            leaving: None,
+            counts: Counts::default(),
+        }
+    }
+
+    fn run(&mut self) -> Checked {
+        self.heal()?;
+        self.cluster.is_lossy = true;
+        for _ in 0..FAULTS_PER_SEED {
+            self.inject_fault()?;
+            let duration = self.cluster.rng.duration(SECOND / 5, 6 * SECOND);
+            self.run_for(duration)?;
+
+            // Otherwise the next fault overlaps with this one.
+            if !self.cluster.rng.one_in(3) {
+                self.heal()?;
+                self.run_for(4 * SECOND)?;
+            }
+        }
+
+        self.cluster.is_lossy = false;
+        self.heal()?;
+        self.run_for(5 * SECOND)?;
+
+        self.is_writing = false;
+        let deadline = self.cluster.now + 60 * SECOND;
+        while self.check_recovery().is_err() && self.cluster.now < deadline {
+            self.run_for(Duration::from_millis(130))?;
+        }
+        self.check_recovery()
+    }
+
+    fn inject_fault(&mut self) -> Checked {
+        let can_change_voters = self.are_voters_settled();
+        let cluster = &mut self.cluster;
+        let ids: Vec<NodeId> = cluster.disks.keys().copied().collect();
+        let any = ids[cluster.rng.index(ids.len())];
+        let leader = cluster.active().unwrap_or(any);
+        let target = if cluster.rng.one_in(2) { leader } else { any };
+
+        match cluster.rng.below(10) {
+            0..=1 => drop(cluster.isolated.insert(target)),
+            2..=3 => self.cut_power(&[target]),
+            4 => self.cut_power(&ids),
+
+            // A quorum survives the loss of only one disk at a time.
+            _ if !can_change_voters => self.cut_power(&[target]),
+            5..=6 => {
+                cluster.format_node(target);
+                self.counts.replaced += 1;
+            }
+            7..=8 if ids.len() > 3 => {
+                cluster.nodes.remove(&target);
+                self.leaving = cluster.disks.remove(&target).map(|(voter, _)| voter);
+                self.counts.removed += 1;
+            }
+            _ => {
+                let Some(id) = NODES.into_iter().find(|id| !ids.contains(id)) else {
+                    return Ok(());
+                };
+                cluster.format_node(id);
+                self.counts.added += 1;
+                return self.start_nodes();
+            }
+        }
+        Ok(())
+    }
+
+    /// The nodes crash within their next few writes.
+    fn cut_power(&mut self, ids: &[NodeId]) {
+        for id in ids {
+            let writes = self.cluster.rng.below(8);
+            if let Some((_, disk)) = self.cluster.disks.get(id) {
+                disk.0.borrow_mut().writes_until_failure = Some(writes);
+            }
+        }
+    }
+
+    fn heal(&mut self) -> Checked {
+        self.cluster.isolated.clear();
+
+        // A node that has not written since its power was cut crashes now.
+        let Cluster { nodes, disks, .. } = &mut self.cluster;
+        let has_power = |id: &NodeId| disks[id].1.0.borrow().writes_until_failure.is_none();
+        nodes.retain(|id, _| has_power(id));
+        self.start_nodes()
+    }
+
+    fn start_nodes(&mut self) -> Checked {
+        for (_, disk) in self.cluster.disks.values() {
+            disk.0.borrow_mut().skips_syncs = self.skips_syncs;
+        }
+        let stopped = self.cluster.disks.iter().filter(|(id, (_, disk))| {
+            !self.cluster.nodes.contains_key(id) && disk.0.borrow().writes_until_failure.is_some()
+        });
+        self.counts.crashes += stopped.count();
+        self.cluster.start_nodes()
+    }
+
+    /// Whether the committed voters are exactly the current disks.
+    fn are_voters_settled(&self) -> bool {
+        let Some(active) = self.cluster.active() else { return false };
+        let raft = self.cluster.nodes[&active].raft.raft();
+        let (_, committed) =
+            raft.version_and_voters_before(raft.high_watermark().unwrap_or_default());
+
+        let disks = self.cluster.disks.values().map(|(key, _)| *key);
+        self.leaving.is_none() && committed == raft.voters() && committed.replica_keys().eq(disks)
+    }
+
+    fn run_for(&mut self, duration: Duration) -> Checked {
+        let end = self.cluster.now + duration;
+        while self.cluster.now < end {
+            self.send_request();
+            self.remove_leaving_voter()?;
+            self.cluster.step()?;
+            self.check_new_controller()?;
+
+            for (key, response) in std::mem::take(&mut self.cluster.responses) {
+                let Some(Response::CallManager(response)) = response else {
+                    return Err(format!("request {key} has the response {response:?}"));
+                };
+                if decode_response::<Store>(response).is_ok() {
+                    self.acknowledged.insert(key);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A client cannot tell a deposed leader from its successor, so it sends to any active node.
+    fn send_request(&mut self) {
+        for id in NODES {
+            let node = self.cluster.nodes.get(&id);
+            let is_active =
+                node.is_some_and(|node| node.controller.engine().active_epoch().is_some());
+            if self.is_writing && self.cluster.rng.one_in(if is_active { 8 } else { 100 }) {
+                self.last_key += 1;
+                self.cluster.submit(id, self.last_key, put_request(self.last_key, "value"));
+            }
+        }
+    }
+
+    /// Repeats the request for the removal, as an operator would, until the removal is committed.
+    fn remove_leaving_voter(&mut self) -> Checked {
+        let (Some(voter), Some(active)) = (self.leaving, self.cluster.active()) else {
+            return Ok(());
+        };
+
+        let raft = self.cluster.nodes[&active].raft.raft();
+        let Some(committed) = raft.high_watermark() else { return Ok(()) };
+        if !raft.version_and_voters_before(committed).1.contains(voter) {
+            self.leaving = None;
+        } else if self.cluster.rng.one_in(25) {
+            let from = RequestId(u64::MAX - self.cluster.now.0);
+            let body = rpc::Request::RemoveVoter(RemoveVoterRequest { voter, replacement: None });
+            self.cluster.handle(active, RaftInput::Request { from, body })?;
+        }
+        Ok(())
+    }
+
+    fn check_new_controller(&mut self) -> Checked {
+        let Some(active) = self.cluster.active() else { return Ok(()) };
+        let epoch = self.cluster.nodes[&active].controller.engine().active_epoch();
+
+        // A deposed leader may be the last active node for a moment, and is allowed to be behind.
+        if epoch <= self.checked_epoch {
+            return Ok(());
+        }
+        self.checked_epoch = epoch;
+        self.check_acknowledged(active)
+    }
+
+    fn check_acknowledged(&self, id: NodeId) -> Checked {
+        let image = self.cluster.nodes[&id].controller.image();
+        match self.acknowledged.iter().find(|key| VALUES.get(image, *key).unwrap().is_none()) {
+            Some(key) => Err(format!("request {key} was acknowledged, but is lost on node {id}")),
+            None => Ok(()),
+        }
+    }
+
+    fn check_recovery(&self) -> Checked {
+        let active = self.cluster.active().ok_or("no controller is active")?;
+        self.check_acknowledged(active)?;
+        if !self.are_voters_settled() {
+            return Err("the voters are not the running nodes".into());
+        }
+
+        let image = self.cluster.nodes[&active].controller.image();
+        for id in self.cluster.disks.keys() {
+            if self.cluster.nodes[id].controller.image() != image {
+                return Err(format!("node {id} has another image"));
+            }
+            if image.controller(*id).is_none() {
+                return Err(format!("node {id} is not registered"));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,178 @@
+//! `RaftController` on `StoredRaft`, with a network and disks in memory.
+
+mod cluster;
+mod disk;
+mod faults;
+
+use std::time::Duration;
+
+use quorate_controller::manager::decode_response;
+use quorate_controller::{ApiError, Plugins, feature_upgrade};
+use quorate_metadata::Features;
+use quorate_protocol::messages::broker_registration::Feature;
+use quorate_protocol::messages::{
+    BrokerRegistrationRequest, ProduceRequest, Request, Response, UpdateFeaturesRequest,
+};
+use quorate_raft::{RaftBatch, RaftStorage};
+use quorate_types::{ErrorCode, NodeId, Offset, VersionRange};
+
+use crate::cluster::{CLUSTER_ID, Checked, Cluster, Store, VALUES, put_request};
+
+fn run_for(cluster: &mut Cluster, seconds: u64) -> Checked {
+    let end = cluster.now + Duration::from_secs(seconds);
+    while cluster.now < end {
+        cluster.step()?;
+    }
+    Ok(())
+}
+
+/// Starts the nodes that do not run, and returns the active controller.
+fn start(cluster: &mut Cluster) -> NodeId {
+    cluster.start_nodes().unwrap();
+    run_for(cluster, 6).unwrap();
+    cluster.active().unwrap()
+}
+
+fn standby(cluster: &Cluster) -> NodeId {
+    *cluster.nodes.keys().find(|id| Some(**id) != cluster.active()).unwrap()
+}
+
+fn call(cluster: &mut Cluster, id: NodeId, request: impl Into<Request>) -> Option<Response> {
+    cluster.submit(id, 0, request.into());
+    for _ in 0..100 {
+        cluster.step().unwrap();
+        if let Some(response) = cluster.responses.remove(&0) {
+            return response;
+        }
+    }
+    panic!("node {id} does not respond");
+}
+
+fn put(cluster: &mut Cluster, id: NodeId, key: u64, value: &str) -> Result<(), ApiError> {
+    match call(cluster, id, put_request(key, value)) {
+        Some(Response::CallManager(response)) => decode_response::<Store>(response),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn error_codes(response: Option<Response>) -> Vec<ErrorCode> {
+    let mut codes = Vec::new();
+    response.unwrap().for_each_error_code(|code| codes.push(code));
+    codes.retain(|code| *code != ErrorCode::None);
+    codes
+}
+
+#[test]
+fn a_standby_names_the_active_controller() {
+    let mut cluster = Cluster::format(1);
+    let active = start(&mut cluster);
+    let standby = standby(&cluster);
+
+    let error = put(&mut cluster, standby, 1, "a").unwrap_err();
+    assert_eq!(error.code, ErrorCode::NotController);
+    assert!(error.to_string().contains(&format!("node {active}")), "{error}");
+    assert_eq!(call(&mut cluster, standby, ProduceRequest::default()), None);
+}
+
+#[test]
+fn a_request_beyond_the_limit_of_a_batch_fails_alone() {
+    let mut cluster = Cluster::format(1);
+    cluster.limits.max_batch_bytes = 2_000;
+    let active = start(&mut cluster);
+
+    let error = put(&mut cluster, active, 1, &"x".repeat(2_000)).unwrap_err();
+    assert_eq!(error.code, ErrorCode::PolicyViolation);
+    put(&mut cluster, active, 2, &"x".repeat(1_800)).unwrap();
+    assert_eq!(VALUES.iter(cluster.nodes[&active].controller.image()).count(), 1);
+}
+
+#[test]
+fn the_bytes_of_the_log_count_towards_a_snapshot_on_every_node_and_across_restarts() {
+    let mut cluster = Cluster::format(1);
+    cluster.limits.max_bytes_between_snapshots = 100_000;
+
+    for key in 1..=4 {
+        cluster.nodes.clear();
+        let active = start(&mut cluster);
+        put(&mut cluster, active, key, &"x".repeat(30_000)).unwrap();
+        run_for(&mut cluster, 1).unwrap();
+
+        for node in cluster.nodes.values() {
+            assert_eq!(node.raft.snapshot_end() > Offset::ZERO, key == 4, "after {key} values");
+        }
+    }
+}
+
+#[test]
+fn an_interval_of_zero_writes_a_snapshot_after_each_commit() {
+    let mut cluster = Cluster::format(1);
+    cluster.limits.max_bytes_between_snapshots = 0;
+    let active = start(&mut cluster);
+    put(&mut cluster, active, 1, "a").unwrap();
+
+    let node = &cluster.nodes[&active];
+    assert_eq!(node.raft.snapshot_end(), node.controller.engine().stable_end());
+}
+
+#[test]
+fn a_broker_must_support_the_kraft_version_of_the_quorum() {
+    let mut cluster = Cluster::format(1);
+    let active = start(&mut cluster);
+
+    for (max, expected) in [(0, vec![ErrorCode::UnsupportedVersion]), (1, Vec::new())] {
+        let mut ranges = cluster.config.feature_ranges();
+        ranges.insert(Features::KRAFT.into(), VersionRange { min: 0, max });
+        let request = BrokerRegistrationRequest {
+            broker_id: 11,
+            cluster_id: CLUSTER_ID.into(),
+            features: ranges.iter().map(|(name, levels)| Feature::new(name, *levels)).collect(),
+            log_dirs: vec![cluster.rng.uuid()],
+            ..Default::default()
+        };
+        assert_eq!(error_codes(call(&mut cluster, active, request)), expected);
+    }
+}
+
+#[test]
+fn restarted_nodes_register_their_levels_and_an_old_version_stops_after_the_upgrade() {
+    let plugins = |max| Plugins::default().with_manager(Store).with_program_levels(1..=max);
+    let upgrade = UpdateFeaturesRequest {
+        feature_updates: vec![feature_upgrade(Features::PROGRAM, 2)],
+        ..Default::default()
+    };
+    let mut cluster = Cluster::format(1);
+    cluster.config.plugins = plugins(1);
+    start(&mut cluster);
+
+    cluster.config.plugins = plugins(2);
+    for id in [1, 2, 3] {
+        cluster.nodes.remove(&NodeId(id));
+        let active = start(&mut cluster);
+        let codes = error_codes(call(&mut cluster, active, upgrade.clone()));
+        assert_eq!(codes.is_empty(), id == 3, "{codes:?} after the restart of node {id}");
+    }
+
+    cluster.config.plugins = plugins(1);
+    cluster.nodes.remove(&standby(&cluster));
+    cluster.start_nodes().unwrap();
+    let failure = run_for(&mut cluster, 6).unwrap_err();
+    assert!(failure.contains("has finalized level 2"), "{failure}");
+}
+
+#[test]
+fn a_batch_that_cannot_be_decoded_stops_the_node_and_is_named() {
+    let mut cluster = Cluster::format(1);
+    start(&mut cluster);
+    let id = standby(&cluster);
+    let end = cluster.nodes.remove(&id).unwrap().raft.raft().log_end();
+
+    let mut disk = cluster.disks[&id].1.clone();
+    let last = disk.read_batch(end - 1).unwrap().unwrap();
+    disk.truncate(last.base).unwrap();
+    disk.append(&[RaftBatch { payload: vec![0xff], ..last }]).unwrap();
+    disk.sync().unwrap();
+
+    cluster.start_nodes().unwrap();
+    let failure = run_for(&mut cluster, 6).unwrap_err();
+    assert!(failure.contains(&format!("the batch at offset {} is damaged", end - 1)), "{failure}");
+}
