@@ -3,12 +3,14 @@
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use quorate_benches::group;
-use quorate_raft::InMemoryCluster;
+use quorate_raft::{InMemoryCluster, RaftBatch};
 use quorate_types::NodeId;
 
+const RECORD_BYTES: usize = 8;
+
 /// A quorum whose leader has committed the start of its epoch.
-fn quorum_with_leader() -> (InMemoryCluster<u64>, NodeId) {
-    let mut quorum = InMemoryCluster::new([1, 2, 3], 7).expect("empty disks");
+fn quorum_with_leader() -> (InMemoryCluster, NodeId) {
+    let mut quorum = InMemoryCluster::new([1, 2, 3], 7);
     loop {
         quorum.step(None);
         if let Some(leader) = quorum.leader() {
@@ -22,15 +24,23 @@ fn quorum_with_leader() -> (InMemoryCluster<u64>, NodeId) {
     }
 }
 
-/// Appends batches and delivers messages until they are committed on the leader.
-fn commit(quorum: &mut InMemoryCluster<u64>, leader: NodeId, batches: &[Vec<u64>]) {
-    let raft = quorum.raft(leader).expect("a running leader");
+/// Appends batches with these numbers of records, and delivers messages until the batches are
+/// committed on the leader.
+fn commit(quorum: &mut InMemoryCluster, leader: NodeId, record_counts: &[usize]) {
+    let now = quorum.now();
+    let raft = quorum.raft_mut(leader).expect("a running leader");
     let epoch = raft.epoch();
     let base = raft.log_end();
-    let count: usize = batches.iter().map(Vec::len).sum();
-    let appended = quorum.append(leader, epoch, base, batches);
-    appended.expect("the leader accepts batches");
-    while quorum.high_watermark(leader) < base + count as i64 {
+
+    let mut batches = Vec::new();
+    let mut end = base;
+    for &count in record_counts {
+        batches.push(RaftBatch::data(end, count as i64, epoch, vec![0; count * RECORD_BYTES]));
+        end += count as i64;
+    }
+
+    raft.append(now, epoch, base, batches).expect("the leader accepts batches");
+    while quorum.high_watermark(leader) < end {
         quorum.step(None);
     }
 }
@@ -39,7 +49,7 @@ fn bench_commit(criterion: &mut Criterion) {
     let mut group = group(criterion, "raft");
     for count in [1, 256, 4096] {
         group.throughput(Throughput::Elements(count as u64));
-        let one_batch = [vec![0; count]];
+        let one_batch = [count];
         group.bench_function(BenchmarkId::new("commit-one-batch", count), |bencher| {
             bencher.iter_batched_ref(
                 quorum_with_leader,
@@ -47,7 +57,7 @@ fn bench_commit(criterion: &mut Criterion) {
                 BatchSize::LargeInput,
             );
         });
-        let many_batches = vec![vec![0]; count];
+        let many_batches = vec![1; count];
         group.bench_function(BenchmarkId::new("commit-batches-of-one", count), |bencher| {
             bencher.iter_batched_ref(
                 quorum_with_leader,

@@ -9,10 +9,10 @@ use quorate_broker::replicas::{
     ReplicaStorageConfig,
 };
 use quorate_broker::{Broker, BrokerInput, BrokerOutput, BrokerRequestId};
-use quorate_engine::CommandId;
 use quorate_metadata::{Delta, Loader, MetadataImage, PartitionId};
 use quorate_types::{IncarnationId, MonoTime, NodeId, Offset, Rng};
 
+use crate::cluster::CallId;
 use crate::controllers::Controllers;
 use crate::search::CLUSTER_ID;
 
@@ -20,7 +20,7 @@ pub struct BrokerNode {
     pub broker: Broker,
     loader: Loader,
     storage: Replicas,
-    pending_requests: BTreeMap<CommandId, BrokerRequestId>,
+    pending_requests: BTreeMap<CallId, BrokerRequestId>,
 }
 
 impl BrokerNode {
@@ -51,8 +51,8 @@ impl BrokerNode {
         }
 
         // 3. The broker receives its responses. It retries failed and lost requests by itself.
-        self.pending_requests.retain(|command, &mut id| {
-            let Some(response) = controllers.responses.remove(command) else { return true };
+        self.pending_requests.retain(|call, &mut id| {
+            let Some(response) = controllers.responses.remove(call) else { return true };
             self.broker.handle(now, BrokerInput::Response { id, response: Some(response) });
             false
         });

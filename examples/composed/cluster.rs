@@ -21,6 +21,9 @@ use crate::search::Search;
 
 const STEP: Duration = Duration::from_millis(10);
 
+/// Matches a response to its request.
+pub type CallId = u64;
+
 pub struct Cluster {
     pub now: MonoTime,
     pub controllers: Controllers,
@@ -87,10 +90,10 @@ impl Cluster {
     /// Retries a request until a controller responds.
     fn call(&mut self, request: Request) -> anyhow::Result<Response> {
         for _ in 0..10 {
-            let command = self.controllers.send(request.clone());
+            let call = self.controllers.send(request.clone());
             self.run_for(1)?;
 
-            if let Some(response) = self.controllers.responses.remove(&command)
+            if let Some(response) = self.controllers.responses.remove(&call)
                 && !needs_retry(&response)
             {
                 return Ok(response);

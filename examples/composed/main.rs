@@ -43,7 +43,7 @@ fn run(seed: u64) -> anyhow::Result<()> {
     }
 
     println!("The crashed controller restarts, and an administrator raises metadata.version.");
-    cluster.controllers.start_node(leader)?;
+    cluster.controllers.start_node(leader);
     cluster.run_for(2)?;
     let level = MetadataVersion::DEFAULT.level() + 1;
     cluster.execute(upgrade_request(level))?;

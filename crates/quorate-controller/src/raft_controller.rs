@@ -276,6 +276,12 @@ impl<T> RaftController<T> {
         self.engine().state()
     }
 
+    /// The id of this start of the node. The [image](MetadataImage::controller) has this id once
+    /// the node is registered.
+    pub fn incarnation(&self) -> IncarnationId {
+        self.incarnation
+    }
+
     /// The engine, for its [active epoch](Engine::active_epoch), its
     /// [soft state](Engine::soft_state) and its [counters](Engine::stats).
     pub fn engine(&self) -> &Engine<QuorumController> {

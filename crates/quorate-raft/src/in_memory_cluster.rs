@@ -1,33 +1,30 @@
 //! A quorum in memory, for the tests and examples of state machines on Raft.
 //!
-//! This module is also an example of a driver. Disks are fast and reliable, time jumps to the next
-//! deadline, and nodes can crash and restart. Messages arrive at once and in order, unless a test
-//! changes a link.
+//! Each node is a [`StoredRaft`], as in production, and this module plays the network and the
+//! clock. Time jumps to the next deadline, and nodes can crash and restart. Messages arrive at once
+//! and in order, unless a test changes a link.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
+use std::mem;
 use std::time::Duration;
 
-use quorate_types::{
-    Epoch, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, ReplicaKey, Rng, VoterSet,
+use quorate_types::{Epoch, MonoTime, NodeId, Offset, ReplicaKey, Rng, VoterSet};
+
+use crate::rpc::{self, PeerResponse};
+use crate::{
+    Config, Destination, MemoryRaftStorage, OutboundId, Raft, RaftInput, RaftOutput, RaftPayload,
+    RaftStorageError, RequestId, Role, RpcError, StorageIdentity, StoredRaft,
 };
 
-use crate::rpc::{self, Response};
-use crate::{
-    Config, Destination, DiskOp, ElectionState, LogSummary, OutboundId, PersistentState,
-    PersistentStateError, Raft, RaftAppendError, RaftBatch, RaftInput, RaftOutput, RequestId, Role,
-    RpcError,
-};
+const CLUSTER_ID: &str = "in-memory";
 
 #[derive(Debug)]
-struct InMemoryNode<R> {
+struct InMemoryNode<P: RaftPayload + Clone> {
     /// `None` while the node is down.
-    raft: Option<Raft<Vec<R>>>,
-    /// The content of the disk: the vote, the latest snapshot, and the log after that snapshot.
-    election: Option<ElectionState>,
-    snapshot: Option<OffsetAndEpoch>,
-    log: Vec<RaftBatch<Vec<R>>>,
-    events: VecDeque<RaftOutput<Vec<R>>>,
+    stored: Option<StoredRaft<MemoryRaftStorage<P>>>,
+    /// The storage, while the node is down.
+    storage: MemoryRaftStorage<P>,
+    outputs: VecDeque<Result<RaftOutput<P>, RaftStorageError>>,
 }
 
 /// A request without a response.
@@ -39,90 +36,84 @@ struct PendingRequest {
 }
 
 #[derive(Debug)]
-struct Message<R> {
+struct Message<P> {
     arrives_at: MonoTime,
     to: NodeId,
-    input: RaftInput<Vec<R>>,
+    input: RaftInput<P>,
 }
 
-/// A static quorum of voters in memory, each with a log of records `R`. The payload of a batch is
-/// its records. Needs the feature `test-util`.
+/// A static quorum of [`StoredRaft`]s with a network and a clock in memory. Needs the feature
+/// `test-util`.
+///
+/// Your state machine uses each node as it would in production. Only the outputs come from this
+/// type's [`poll`](Self::poll), because the cluster has already sent their messages. `P` is the
+/// payload of a batch. Syncs take no time, so a crash never loses data.
 ///
 /// ```
-/// use quorate_raft::InMemoryCluster;
+/// use quorate_raft::{CommittedData, InMemoryCluster, RaftBatch};
 ///
-/// let mut quorum = InMemoryCluster::new([1, 2, 3], 7)?;
+/// let mut quorum = InMemoryCluster::new([1, 2, 3], 7);
 /// let leader = loop {
 ///     quorum.step(None);
 ///     if let Some(leader) = quorum.leader() {
 ///         break leader;
 ///     }
 /// };
-/// let raft = quorum.raft(leader).unwrap();
-/// let epoch = raft.epoch();
-/// let base = raft.log_end();
-/// quorum.append(leader, epoch, base, &[vec!["a", "b"]])?;
-/// while !quorum.running_nodes().all(|id| quorum.high_watermark(id) >= base + 2) {
+///
+/// let now = quorum.now();
+/// let raft = quorum.raft_mut(leader).unwrap();
+/// let batch = RaftBatch::data(raft.log_end(), 1, raft.epoch(), b"record".to_vec());
+/// raft.append(now, batch.epoch, batch.base, vec![batch.clone()])?;
+/// while !quorum.running_nodes().all(|id| quorum.high_watermark(id) >= batch.end) {
 ///     quorum.step(None);
 /// }
 ///
 /// quorum.crash(leader);
 /// let survivor = quorum.running_nodes().next().unwrap();
-/// let read = quorum.committed_batches(survivor, base);
-/// assert_eq!(read[0].payload, ["a", "b"]);
+/// let read = quorum.stored_mut(survivor).unwrap().read_committed(batch.base)?;
+/// assert_eq!(read, Some(CommittedData::Batch(batch)));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug)]
-pub struct InMemoryCluster<R> {
+pub struct InMemoryCluster<P: RaftPayload + Clone = Vec<u8>> {
     now: MonoTime,
     rng: Rng,
     voters: VoterSet,
-    nodes: BTreeMap<NodeId, InMemoryNode<R>>,
-    /// Snapshots with one id hold the same state, so the nodes share their bytes. A chunk on the
-    /// network has a length, but no payload.
-    snapshots: BTreeMap<OffsetAndEpoch, Vec<u8>>,
+    nodes: BTreeMap<NodeId, InMemoryNode<P>>,
     /// In the order of their arrival.
-    messages: VecDeque<Message<R>>,
+    messages: VecDeque<Message<P>>,
     links: BTreeMap<(NodeId, NodeId), Vec<Duration>>,
     pending_requests: BTreeMap<RequestId, PendingRequest>,
     last_request: u64,
 }
 
-impl<R: Clone> InMemoryCluster<R> {
-    /// Starts one voter for each id, with an empty disk. The same `seed` gives the same run. Call
-    /// [`step`](Self::step) repeatedly to let the voters elect a leader.
-    ///
-    /// # Errors
-    /// The errors of [`Raft::new`], which do not occur with empty disks.
-    pub fn new(
-        ids: impl IntoIterator<Item = i32>,
-        seed: u64,
-    ) -> Result<InMemoryCluster<R>, PersistentStateError> {
-        let ids: Vec<i32> = ids.into_iter().collect();
+impl<P: RaftPayload + Clone> InMemoryCluster<P> {
+    /// Starts one voter for each id, on a newly formatted storage. The same `seed` gives the same
+    /// run. Call [`step`](Self::step) repeatedly to let the voters elect a leader.
+    pub fn new(ids: impl IntoIterator<Item = i32>, seed: u64) -> InMemoryCluster<P> {
+        let voters = VoterSet::of_ids(ids);
         let mut quorum = InMemoryCluster {
             now: MonoTime::ZERO,
             rng: Rng::new(seed),
-            voters: VoterSet::of_ids(ids.iter().copied()),
+            voters: voters.clone(),
             nodes: BTreeMap::new(),
-            snapshots: BTreeMap::new(),
             messages: VecDeque::new(),
             links: BTreeMap::new(),
             pending_requests: BTreeMap::new(),
             last_request: 0,
         };
 
-        for id in ids {
-            let node = InMemoryNode {
-                raft: None,
-                election: None,
-                snapshot: None,
-                log: Vec::new(),
-                events: VecDeque::new(),
-            };
-            quorum.nodes.insert(NodeId(id), node);
-            quorum.restart(NodeId(id))?;
+        for node_id in voters.ids() {
+            let directory_id = quorum.rng.uuid().into();
+            let identity = StorageIdentity { cluster_id: CLUSTER_ID.into(), node_id, directory_id };
+            let mut storage = MemoryRaftStorage::default();
+            StoredRaft::format(&mut storage, &identity, None).expect("the storage is empty");
+
+            let node = InMemoryNode { stored: None, storage, outputs: VecDeque::new() };
+            quorum.nodes.insert(node_id, node);
+            quorum.restart(node_id);
         }
-        Ok(quorum)
+        quorum
     }
 
     /// Delivers one message. If no message is due, advances the time to the next deadline of
@@ -146,7 +137,7 @@ impl<R: Clone> InMemoryCluster<R> {
             return;
         }
 
-        let running = self.nodes.values().filter_map(|node| node.raft.as_ref());
+        let running = ids.iter().filter_map(|id| self.raft(*id));
         let due = running.filter_map(Raft::deadline).chain(next_arrival).chain(until).min();
         self.now = due.unwrap_or(self.now).max(self.now);
 
@@ -155,72 +146,13 @@ impl<R: Clone> InMemoryCluster<R> {
         }
     }
 
-    /// Takes the next output of a node that concerns its state machine, such as a new leader or
-    /// high watermark. The cluster executes the outputs for the disk and the network itself.
-    pub fn poll(&mut self, id: NodeId) -> Option<RaftOutput<Vec<R>>> {
-        self.nodes.get_mut(&id)?.events.pop_front()
-    }
-
-    /// Appends each item of `batches` as one batch to the log of the leader.
+    /// Takes the next output of a node, in place of [`StoredRaft::poll`]. Requests and responses do
+    /// not appear, because the cluster has sent them.
     ///
     /// # Errors
-    /// As [`Raft::append`]; [`RaftAppendError::NotLeader`] for a node that is down.
-    pub fn append(
-        &mut self,
-        id: NodeId,
-        epoch: Epoch,
-        base: Offset,
-        batches: &[Vec<R>],
-    ) -> Result<(), RaftAppendError> {
-        let now = self.now;
-        let Some(raft) = self.raft_mut(id) else {
-            return Err(RaftAppendError::NotLeader);
-        };
-
-        let mut numbered = Vec::new();
-        let mut end = base;
-        for records in batches {
-            let batch = RaftBatch::data(end, records.len() as i64, epoch, records.clone());
-            end = batch.end;
-            numbered.push(batch);
-        }
-
-        raft.append(now, epoch, base, numbered)?;
-        self.process_outputs(id);
-        Ok(())
-    }
-
-    /// Stores a snapshot on a running node, and deletes the records that it replaces. `bytes` is
-    /// your encoding of the state at `snapshot`, which is the end and the epoch of a committed
-    /// batch. A node that needs deleted records, or restarts, then outputs
-    /// [`RaftOutput::LoadSnapshot`].
-    ///
-    /// Does nothing if the node already has this snapshot or a later one.
-    ///
-    /// # Panics
-    /// If `bytes` is empty, or `snapshot` is not a [valid id](Raft::is_valid_snapshot_id).
-    pub fn compact(&mut self, id: NodeId, snapshot: OffsetAndEpoch, bytes: Vec<u8>) {
-        self.process_outputs(id);
-        let Some(node) = self.nodes.get_mut(&id) else { return };
-        let Some(raft) = node.raft.as_ref().filter(|_| node.snapshot < Some(snapshot)) else {
-            return;
-        };
-        assert!(!bytes.is_empty(), "Raft cannot transfer an empty snapshot");
-        assert!(raft.is_valid_snapshot_id(snapshot), "{snapshot} is not committed on node {id}");
-
-        let log_start = snapshot.offset;
-        node.snapshot = Some(snapshot);
-        node.log.retain(|batch| batch.base >= log_start);
-
-        let size = self.snapshots.entry(snapshot).or_insert(bytes).len() as u64;
-        self.deliver_input(id, RaftInput::SnapshotAdded { id: snapshot, size });
-        self.deliver_input(id, RaftInput::LogStartMoved { log_start, earliest: snapshot });
-    }
-
-    /// The bytes of a snapshot that any node has [written](Self::compact). The cluster keeps every
-    /// snapshot until it is dropped.
-    pub fn snapshot(&self, id: OffsetAndEpoch) -> Option<&[u8]> {
-        self.snapshots.get(&id).map(Vec::as_slice)
+    /// The reason why the node has stopped, once. The node is down then, as after a crash.
+    pub fn poll(&mut self, id: NodeId) -> Result<Option<RaftOutput<P>>, RaftStorageError> {
+        self.nodes.get_mut(&id).and_then(|node| node.outputs.pop_front()).transpose()
     }
 
     /// Makes a leader resign.
@@ -235,18 +167,17 @@ impl<R: Clone> InMemoryCluster<R> {
         self.links.insert((from, to), delays);
     }
 
-    /// Crashes a node. Its disk is kept.
+    /// Crashes a node. Its storage is kept.
     pub fn crash(&mut self, id: NodeId) {
-        let Some(node) = self.nodes.get_mut(&id) else {
-            return;
-        };
-        node.raft = None;
-        node.events.clear();
+        let Some(node) = self.nodes.get_mut(&id) else { return };
+        let Some(stored) = node.stored.take() else { return };
+        node.storage = stored.into_storage();
+        node.outputs.clear();
         self.messages.retain(|message| message.to != id);
 
         // The connections of the node close.
         self.pending_requests.retain(|_, pending| pending.caller != id);
-        for (request, pending) in std::mem::take(&mut self.pending_requests) {
+        for (request, pending) in mem::take(&mut self.pending_requests) {
             if pending.to == id {
                 let result = Err(RpcError::Disconnected);
                 self.send(id, pending.caller, RaftInput::Response { call: pending.call, result });
@@ -260,31 +191,22 @@ impl<R: Clone> InMemoryCluster<R> {
         }
     }
 
-    /// Restarts a crashed node from its disk. Does nothing if the node is running.
-    ///
-    /// # Errors
-    /// The errors of [`Raft::new`], which do not occur because these disks never lose data.
-    pub fn restart(&mut self, id: NodeId) -> Result<(), PersistentStateError> {
-        let Some(node) = self.nodes.get_mut(&id).filter(|node| node.raft.is_none()) else {
-            return Ok(());
+    /// Restarts a crashed node from its storage. Does nothing if the node is running. Create a new
+    /// state machine for the node, as a new process would.
+    pub fn restart(&mut self, id: NodeId) {
+        let Some(node) = self.nodes.get_mut(&id).filter(|node| node.stored.is_none()) else {
+            return;
         };
 
-        let log = match node.snapshot {
-            Some(snapshot) => {
-                let size = self.snapshots[&snapshot].len() as u64;
-                LogSummary::after_snapshot(snapshot, size, None, KRaftVersion::STATIC, &node.log)?
-            }
-            None => LogSummary::of_batches(&node.log)?,
-        };
+        node.outputs.clear();
+        let storage = mem::take(&mut node.storage);
         let config = Config { fetch_window: 16, ..Config::new(ReplicaKey::new(id, None)) };
-        let state = PersistentState {
-            election: node.election,
-            log,
-            static_voters: Some(self.voters.clone()),
-        };
-        node.raft = Some(Raft::new(config, state, self.rng.fork(), self.now)?);
+        let voters = Some(self.voters.clone());
+        match StoredRaft::open(storage, CLUSTER_ID, config, voters, self.rng.fork(), self.now) {
+            Ok(stored) => node.stored = Some(stored),
+            Err(error) => node.outputs.push_back(Err(error)),
+        }
         self.process_outputs(id);
-        Ok(())
     }
 
     /// The current time of all nodes.
@@ -293,13 +215,13 @@ impl<R: Clone> InMemoryCluster<R> {
     }
 
     /// The running nodes.
-    pub fn running_nodes(&self) -> impl Iterator<Item = NodeId> + use<'_, R> {
-        self.nodes.iter().filter(|(_, node)| node.raft.is_some()).map(|(id, _)| *id)
+    pub fn running_nodes(&self) -> impl Iterator<Item = NodeId> + use<'_, P> {
+        self.nodes.iter().filter(|(_, node)| node.stored.is_some()).map(|(id, _)| *id)
     }
 
     /// The Raft state machine of a running node.
-    pub fn raft(&self, id: NodeId) -> Option<&Raft<Vec<R>>> {
-        self.nodes.get(&id)?.raft.as_ref()
+    pub fn raft(&self, id: NodeId) -> Option<&Raft<P>> {
+        self.nodes.get(&id)?.stored.as_ref().map(StoredRaft::raft)
     }
 
     /// The leader of the latest epoch, if there is one.
@@ -313,21 +235,19 @@ impl<R: Clone> InMemoryCluster<R> {
         self.raft(id).and_then(Raft::high_watermark).unwrap_or(Offset::ZERO)
     }
 
-    /// The committed batches from `from` on, except those that the node has compacted.
-    pub fn committed_batches(&self, id: NodeId, from: Offset) -> Vec<RaftBatch<Vec<R>>> {
-        let end = self.high_watermark(id);
-        let within = |batch: &&RaftBatch<Vec<R>>| batch.base >= from && batch.end <= end;
-        let log = self.nodes.get(&id).map_or(&[][..], |node| &node.log);
-        log.iter().filter(within).cloned().collect()
+    /// A running node, from which your state machine reads committed data, and to which it saves
+    /// snapshots. Do not call its `poll`, or the cluster would miss those messages.
+    pub fn stored_mut(&mut self, id: NodeId) -> Option<&mut StoredRaft<MemoryRaftStorage<P>>> {
+        self.nodes.get_mut(&id)?.stored.as_mut()
     }
 
     /// The Raft state machine of a running node, for appends and other inputs. The next
     /// [`step`](Self::step) executes the resulting outputs.
-    pub fn raft_mut(&mut self, id: NodeId) -> Option<&mut Raft<Vec<R>>> {
-        self.nodes.get_mut(&id)?.raft.as_mut()
+    pub fn raft_mut(&mut self, id: NodeId) -> Option<&mut Raft<P>> {
+        self.stored_mut(id).map(StoredRaft::raft_mut)
     }
 
-    fn deliver_input(&mut self, id: NodeId, input: RaftInput<Vec<R>>) {
+    fn deliver_input(&mut self, id: NodeId, input: RaftInput<P>) {
         let now = self.now;
         if let Some(raft) = self.raft_mut(id) {
             raft.handle(now, input);
@@ -338,38 +258,45 @@ impl<R: Clone> InMemoryCluster<R> {
     /// Executes all outputs of a node in order, and returns whether there were any.
     fn process_outputs(&mut self, id: NodeId) -> bool {
         let mut has_outputs = false;
-        while let Some(output) = self.raft_mut(id).and_then(Raft::poll) {
-            has_outputs = true;
-            match output {
-                RaftOutput::Disk { seq, op } => {
-                    if let DiskOp::InstallSnapshot { id: snapshot } = op {
-                        let version = KRaftVersion::STATIC;
-                        let input =
-                            RaftInput::SnapshotInstalled { id: snapshot, voters: None, version };
-                        self.queue_input(id, Duration::ZERO, input);
-                    }
-                    if let Some(node) = self.nodes.get_mut(&id) {
-                        node.write_to_disk(op);
-                    }
-                    self.queue_input(id, Duration::ZERO, RaftInput::Durable { upto: seq });
-                }
-
-                RaftOutput::SendRequest { call, to, body, .. } => {
-                    self.send_request(id, call, &to, body)
-                }
-                RaftOutput::SendResponse { to, body } => self.send_response(id, to, body),
-
-                for_state_machine => {
-                    if let Some(node) = self.nodes.get_mut(&id) {
-                        node.events.push_back(for_state_machine);
-                    }
+        loop {
+            match self.process_output(id) {
+                Ok(true) => has_outputs = true,
+                Ok(false) => return has_outputs,
+                Err(error) => {
+                    self.crash(id);
+                    self.queue_output(id, Err(error));
+                    return true;
                 }
             }
         }
-        has_outputs
     }
 
-    fn queue_input(&mut self, to: NodeId, delay: Duration, input: RaftInput<Vec<R>>) {
+    /// Executes the next output of a node, and returns whether there was one.
+    fn process_output(&mut self, id: NodeId) -> Result<bool, RaftStorageError> {
+        let now = self.now;
+        let Some(stored) = self.stored_mut(id) else { return Ok(false) };
+
+        match stored.poll(now)? {
+            Some(RaftOutput::SendRequest { call, to, body, .. }) => {
+                self.send_request(id, call, &to, body)
+            }
+            Some(RaftOutput::SendResponse { to, body }) => {
+                let response = stored.peer_response(to, body)?;
+                self.send_response(id, to, response);
+            }
+            Some(other) => self.queue_output(id, Ok(other)),
+            None => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn queue_output(&mut self, id: NodeId, output: Result<RaftOutput<P>, RaftStorageError>) {
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.outputs.push_back(output);
+        }
+    }
+
+    fn queue_input(&mut self, to: NodeId, delay: Duration, input: RaftInput<P>) {
         let arrives_at = self.now + delay;
         let index = self.messages.partition_point(|message| message.arrives_at <= arrives_at);
         self.messages.insert(index, Message { arrives_at, to, input });
@@ -379,7 +306,7 @@ impl<R: Clone> InMemoryCluster<R> {
         self.links.get(&(from, to)).cloned().unwrap_or_else(|| vec![Duration::ZERO])
     }
 
-    fn send(&mut self, from: NodeId, to: NodeId, input: RaftInput<Vec<R>>) {
+    fn send(&mut self, from: NodeId, to: NodeId, input: RaftInput<P>) {
         for delay in self.delays(from, to) {
             self.queue_input(to, delay, input.clone());
         }
@@ -408,94 +335,112 @@ impl<R: Clone> InMemoryCluster<R> {
         }
     }
 
-    fn send_response(&mut self, id: NodeId, to: RequestId, response: Response) {
-        let Some(PendingRequest { caller, call, .. }) = self.pending_requests.remove(&to) else {
-            return;
-        };
-
-        // Raft names a range of the log, and the driver adds its batches.
-        let log = self.nodes.get(&id).map_or(&[][..], |node| &node.log);
-        let read_log = |range: Range<Offset>| {
-            // Messages in memory have no size limit.
-            let first = log.partition_point(|batch| batch.base < range.start);
-            log[first..].iter().map(|batch| (0, batch.clone()))
-        };
-        let read_snapshot = |chunk: &rpc::FetchSnapshotResponse| {
-            let size = self.snapshot(chunk.id).map_or(0, <[u8]>::len) as u64;
-            (size.saturating_sub(chunk.position).min(chunk.max_bytes.into()), Vec::new())
-        };
-
-        let result = response.into_peer_response(read_log, read_snapshot);
-        if let Some(end) = result.as_ref().and_then(rpc::PeerResponse::records_end) {
-            self.queue_input(id, Duration::ZERO, RaftInput::RecordsSent { to, end });
-        }
-
-        let result = result.ok_or(RpcError::Unsupported);
-        self.send(id, caller, RaftInput::Response { call, result });
-    }
-}
-
-impl<R> InMemoryNode<R> {
-    fn write_to_disk(&mut self, op: DiskOp<Vec<R>>) {
-        match op {
-            DiskOp::SaveElection(state) => self.election = Some(state),
-            DiskOp::Append(batches) => self.log.extend(batches),
-            DiskOp::AppendControl { base, epoch, records } => {
-                self.log.push(RaftBatch::control(base, epoch, records, Vec::new()))
-            }
-            DiskOp::Truncate { end } => self.log.retain(|batch| batch.end <= end),
-            DiskOp::InstallSnapshot { id } => {
-                self.snapshot = Some(id);
-                self.log.clear();
-            }
-            DiskOp::SnapshotChunk { .. } | DiskOp::DropSnapshot { .. } => {}
+    fn send_response(&mut self, id: NodeId, to: RequestId, response: Option<PeerResponse<P>>) {
+        if let Some(PendingRequest { caller, call, .. }) = self.pending_requests.remove(&to) {
+            let result = response.ok_or(RpcError::Unsupported);
+            self.send(id, caller, RaftInput::Response { call, result });
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use quorate_types::OffsetAndEpoch;
 
-    fn run_until_committed(quorum: &mut InMemoryCluster<u32>, upto: Offset) -> NodeId {
+    use super::*;
+    use crate::{CommittedData, DiskSeq, RaftBatch};
+
+    /// Runs until there is a leader, and all running nodes have committed its log.
+    fn run_until_committed(quorum: &mut InMemoryCluster) -> NodeId {
         for _ in 0..10_000 {
-            let leader = quorum.leader();
-            let known = |id: NodeId| quorum.high_watermark(id) >= upto;
-            if let Some(leader) = leader.filter(|_| quorum.running_nodes().all(known)) {
-                return leader;
+            if let Some(leader) = quorum.leader() {
+                let end = quorum.raft(leader).unwrap().log_end();
+                if quorum.running_nodes().all(|id| quorum.high_watermark(id) == end) {
+                    return leader;
+                }
             }
             quorum.step(None);
         }
-        panic!("nobody leads, or {upto} is not committed");
+        panic!("nobody leads, or the log is not committed");
+    }
+
+    fn append(quorum: &mut InMemoryCluster, leader: NodeId, record: u8) -> OffsetAndEpoch {
+        let now = quorum.now();
+        let raft = quorum.raft_mut(leader).unwrap();
+        let batch = RaftBatch::data(raft.log_end(), 1, raft.epoch(), vec![record]);
+        raft.append(now, batch.epoch, batch.base, vec![batch]).unwrap();
+        raft.end_offset_and_epoch()
+    }
+
+    /// The bytes of the snapshot, if the node needs it, and then those of the committed batches.
+    fn read_all(quorum: &mut InMemoryCluster, id: NodeId) -> Vec<u8> {
+        let stored = quorum.stored_mut(id).unwrap();
+        let mut bytes = Vec::new();
+        let mut next = Offset::ZERO;
+        while let Some(committed) = stored.read_committed(next).unwrap() {
+            let (end, data) = match &committed {
+                CommittedData::Snapshot { id, data } => (id.offset, *data),
+                CommittedData::Batch(batch) => (batch.end, &batch.payload[..]),
+            };
+            bytes.extend_from_slice(data);
+            next = end;
+        }
+        bytes
     }
 
     #[test]
     fn a_restarted_node_keeps_its_log_and_fetches_missing_records() {
-        let mut quorum = InMemoryCluster::new([1, 2, 3], 1).unwrap();
-        let first = run_until_committed(&mut quorum, Offset(1));
-        let epoch = quorum.raft(first).unwrap().epoch();
-        quorum.append(first, epoch, Offset(1), &[vec![10], vec![20, 30]]).unwrap();
-        run_until_committed(&mut quorum, Offset(4));
+        let mut quorum = InMemoryCluster::new([1, 2, 3], 1);
+        let first = run_until_committed(&mut quorum);
+        let end = append(&mut quorum, first, 10);
+        run_until_committed(&mut quorum);
 
         quorum.crash(first);
+        quorum.crash(first);
         assert_eq!(quorum.running_nodes().count(), 2);
-        let refused = quorum.append(first, epoch, Offset(4), &[vec![40]]);
-        assert_eq!(refused, Err(RaftAppendError::NotLeader));
-        let second = run_until_committed(&mut quorum, Offset(5));
-        let epoch = quorum.raft(second).unwrap().epoch();
-        quorum.append(second, epoch, Offset(5), &[vec![40]]).unwrap();
+        let second = run_until_committed(&mut quorum);
+        append(&mut quorum, second, 20);
 
-        quorum.restart(first).unwrap();
-        assert_eq!(quorum.raft(first).unwrap().log_end(), Offset(4));
-        run_until_committed(&mut quorum, Offset(6));
-        let records = quorum.committed_batches(first, Offset::ZERO).into_iter();
-        let records: Vec<u32> = records.flat_map(|batch| batch.payload).collect();
-        assert_eq!(records, [10, 20, 30, 40]);
+        quorum.restart(first);
+        assert_eq!(quorum.raft(first).unwrap().end_offset_and_epoch(), end);
+        run_until_committed(&mut quorum);
+        assert_eq!(read_all(&mut quorum, first), [10, 20]);
+    }
+
+    #[test]
+    fn a_node_that_lacks_deleted_records_receives_the_bytes_of_a_snapshot() {
+        let mut quorum = InMemoryCluster::new([1, 2, 3], 1);
+        let leader = run_until_committed(&mut quorum);
+        let follower = quorum.running_nodes().find(|id| *id != leader).unwrap();
+        quorum.crash(follower);
+
+        for record in [10, 20] {
+            let id = append(&mut quorum, leader, record);
+            run_until_committed(&mut quorum);
+            quorum.stored_mut(leader).unwrap().save_snapshot(id, &[record + 1]).unwrap();
+        }
+
+        quorum.restart(follower);
+        append(&mut quorum, leader, 30);
+        run_until_committed(&mut quorum);
+        assert_eq!(read_all(&mut quorum, follower), [21, 30]);
+    }
+
+    #[test]
+    fn a_node_that_fails_is_down_and_reports_the_reason() {
+        let mut quorum = InMemoryCluster::new([1, 2, 3], 1);
+        let leader = run_until_committed(&mut quorum);
+        let now = quorum.now();
+        quorum.raft_mut(leader).unwrap().handle(now, RaftInput::DiskFailed { seq: DiskSeq(1) });
+
+        assert_ne!(run_until_committed(&mut quorum), leader);
+        assert!(quorum.raft(leader).is_none());
+        assert!(matches!(quorum.poll(leader), Err(RaftStorageError::Fatal(_))));
     }
 
     #[test]
     fn the_crash_of_a_follower_does_not_disturb_the_fetch_of_another() {
-        let mut quorum = InMemoryCluster::new([1, 2, 3], 7).unwrap();
+        let mut quorum = InMemoryCluster::new([1, 2, 3], 7);
         let idle = MonoTime::ZERO + Duration::from_secs(10);
         while quorum.now() < idle {
             quorum.step(Some(idle));
@@ -506,10 +451,8 @@ mod tests {
         quorum.crash(follower);
 
         // A failed fetch would delay the commit by a backoff.
-        let raft = quorum.raft(leader).unwrap();
-        let base = raft.log_end();
-        quorum.append(leader, raft.epoch(), base, &[vec!["a"]]).unwrap();
-        while quorum.high_watermark(leader) <= base {
+        let end = append(&mut quorum, leader, 10).offset;
+        while quorum.high_watermark(leader) < end {
             quorum.step(None);
             assert_eq!(quorum.now(), idle);
         }

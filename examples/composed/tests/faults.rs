@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use quorate_controller::manager::encode_request;
-use quorate_engine::CommandId;
 use quorate_metadata::{ConfigKind, MetadataImage, MetadataVersion};
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_protocol::messages::{CreateTopicsRequest, Request};
@@ -21,7 +20,9 @@ use quorate_types::{ErrorCode, NodeId, Rng};
 
 use super::network::{LinkFault, Network, VOTERS};
 use crate::broker::BrokerNode;
-use crate::cluster::{Cluster, error_code, needs_retry, set_config_request, upgrade_request};
+use crate::cluster::{
+    CallId, Cluster, error_code, needs_retry, set_config_request, upgrade_request,
+};
 use crate::search::{SCHEMAS, Search};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -106,7 +107,7 @@ struct FaultTest {
     changes: Vec<Change>,
     acknowledged: usize,
     latest_index: String,
-    pending_calls: BTreeMap<CommandId, PendingCall>,
+    pending_calls: BTreeMap<CallId, PendingCall>,
 }
 
 impl FaultTest {
@@ -141,7 +142,7 @@ impl FaultTest {
 
             // Otherwise the next fault overlaps with this one.
             if !self.rng.one_in(3) {
-                self.heal()?;
+                self.heal();
                 self.run_for(2 * SECOND)?;
             }
         }
@@ -150,7 +151,7 @@ impl FaultTest {
 
         // Delayed messages arrive, and the sessions of crashed brokers expire.
         self.network.is_lossy = false;
-        self.heal()?;
+        self.heal();
         self.run_for(10 * SECOND)?;
 
         let deadline = self.cluster.now + 60 * SECOND;
@@ -163,7 +164,7 @@ impl FaultTest {
     /// Stops a controller and a broker until the other controllers have deleted records that both
     /// lack, so that only a snapshot can bring them back.
     fn fall_behind_the_log(&mut self) -> anyhow::Result<()> {
-        self.heal()?;
+        self.heal();
         let quorum = &self.cluster.controllers.quorum;
         let ends = VOTERS.iter().filter_map(|node| Some(quorum.raft(*node)?.log_end()));
         let end = ends.max().context("no controller runs")?;
@@ -178,7 +179,8 @@ impl FaultTest {
             let mut running = VOTERS.iter().filter_map(|node| quorum.raft(*node));
             if running.all(|raft| raft.log_start() > end) {
                 self.cluster.brokers.insert(11, frozen);
-                return self.heal().and_then(|()| self.run_for(2 * SECOND));
+                self.heal();
+                return self.run_for(2 * SECOND);
             }
         }
         bail!("the controllers have kept the records before {end}")
@@ -244,14 +246,13 @@ impl FaultTest {
         Ok(())
     }
 
-    fn heal(&mut self) -> anyhow::Result<()> {
+    fn heal(&mut self) {
         self.network.faults.clear();
         for node in VOTERS {
-            if !self.cluster.controllers.engines.contains_key(&node) {
-                self.cluster.controllers.start_node(node)?;
+            if !self.cluster.controllers.nodes.contains_key(&node) {
+                self.cluster.controllers.start_node(node);
             }
         }
-        Ok(())
     }
 
     fn run_for(&mut self, duration: Duration) -> anyhow::Result<()> {
@@ -293,7 +294,7 @@ impl FaultTest {
 
     fn handle_responses(&mut self) -> anyhow::Result<()> {
         let responses = &mut self.cluster.controllers.responses;
-        let ids: Vec<CommandId> = responses.keys().copied().collect();
+        let ids: Vec<CallId> = responses.keys().copied().collect();
         for id in ids {
             let Some(call) = self.pending_calls.get(&id) else { continue };
             let Some(response) = responses.remove(&id).filter(|response| !needs_retry(response))
@@ -331,10 +332,10 @@ impl FaultTest {
         self.cluster.check_isrs(&SSD_BROKERS)?;
         ensure!(self.cluster.leader_count(13) == 0, "the demoted broker still leads");
 
-        for (id, node) in &controllers.engines {
-            ensure!(node.engine().state() == image, "controller {id} has another image");
+        for (id, node) in &controllers.nodes {
+            ensure!(node.image() == image, "controller {id} has another image");
             let registered = image.controller(*id).map(|controller| controller.incarnation);
-            ensure!(registered == Some(controllers.incarnations[id]), "{id} is not registered");
+            ensure!(registered == Some(node.incarnation()), "{id} is not registered");
         }
         for (id, node) in brokers {
             ensure!(node.broker.metadata_cache().image() == image, "broker {id} has another image");

@@ -8,18 +8,17 @@ use std::mem;
 use std::time::Duration;
 
 use anyhow::ensure;
-use quorate_engine::CommandId;
 use quorate_protocol::messages::{Request, Response};
 use quorate_types::{MonoTime, NodeId, Rng};
 
-use crate::cluster::needs_retry;
+use crate::cluster::{CallId, needs_retry};
 use crate::controllers::Controllers;
 
 pub const VOTERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const CLIENT: NodeId = NodeId(100);
 
 /// Above all ids of the example.
-const FIRST_PROXY_ID: CommandId = CommandId(1 << 32);
+const FIRST_PROXY_ID: CallId = 1 << 32;
 
 /// The fault of one direction between two nodes.
 #[derive(Debug, Clone, Copy)]
@@ -35,7 +34,7 @@ pub enum LinkFault {
 /// One copy of a request.
 #[derive(Clone, Copy)]
 struct Call {
-    id: CommandId,
+    id: CallId,
     from: NodeId,
     to: NodeId,
     /// Whether a client has sent it, and it has reached a leader whose successor was active.
@@ -50,9 +49,9 @@ pub struct Network {
     /// The number of clients' requests that have reached a deposed leader.
     pub stale_calls: usize,
     requests: Vec<(MonoTime, Call, Request)>,
-    responses: Vec<(MonoTime, CommandId, Response)>,
-    submitted: BTreeMap<CommandId, Call>,
-    last_id: CommandId,
+    responses: Vec<(MonoTime, CallId, Response)>,
+    submitted: BTreeMap<CallId, Call>,
+    last_id: CallId,
 }
 
 impl Network {
@@ -91,9 +90,9 @@ impl Network {
     }
 
     fn forward_requests(&mut self, now: MonoTime, controllers: &mut Controllers) {
-        let engines = controllers.engines.iter();
+        let nodes = controllers.nodes.iter();
         let mut active: Vec<_> =
-            engines.filter_map(|(id, node)| Some((node.engine().active_epoch()?, *id))).collect();
+            nodes.filter_map(|(id, node)| Some((node.engine().active_epoch()?, *id))).collect();
         active.sort();
 
         // A sender cannot tell a deposed leader from its successor.
@@ -114,7 +113,7 @@ impl Network {
             call.is_stale = call.from == CLIENT && deposed.iter().any(|(_, id)| *id == call.to);
             self.stale_calls += usize::from(call.is_stale);
 
-            self.last_id.0 += 1;
+            self.last_id += 1;
             self.submitted.insert(self.last_id, call);
             controllers.submit(call.to, self.last_id, request);
         }

@@ -22,12 +22,12 @@ fn a_reported_crash_fences_the_broker_at_once() -> anyhow::Result<()> {
     let now = cluster.now;
     cluster.brokers.remove(&id.0);
 
-    for engine in cluster.controllers.engines.values_mut() {
-        if let Some(broker) = engine.engine().state().broker(id).cloned()
-            && let Some(soft) = engine.soft_state_mut()
+    for controller in cluster.controllers.nodes.values_mut() {
+        if let Some(broker) = controller.image().broker(id).cloned()
+            && let Some(soft) = controller.soft_state_mut()
         {
             soft.managers.sessions.on_broker_crashed(&broker, now);
-            engine.make_task_due(ControllerTask::FenceStaleBrokers);
+            controller.make_task_due(ControllerTask::FenceStaleBrokers);
         }
     }
     cluster.step()?;

@@ -9,6 +9,7 @@ use quorate_metadata::Loader;
 use quorate_protocol::messages::{Request, Response};
 use quorate_types::MonoTime;
 
+use crate::cluster::CallId;
 use crate::node::{Disk, Node};
 
 const VOTERS: [u64; 3] = [1, 2, 3];
@@ -18,8 +19,8 @@ pub struct Controllers {
     now: MonoTime,
     next_registration: MonoTime,
     pub nodes: BTreeMap<u64, Node>,
-    last_command: CommandId,
-    pub responses: BTreeMap<CommandId, Response>,
+    last_call: CallId,
+    pub responses: BTreeMap<CallId, Response>,
 }
 
 impl Controllers {
@@ -33,7 +34,7 @@ impl Controllers {
             now: MonoTime::ZERO,
             next_registration: MonoTime::ZERO,
             nodes,
-            last_command: CommandId(0),
+            last_call: 0,
             responses,
         })
     }
@@ -44,12 +45,12 @@ impl Controllers {
         active.max().map(|(_, id)| id)
     }
 
-    pub fn send(&mut self, request: Request) -> CommandId {
-        self.last_command.0 += 1;
+    pub fn send(&mut self, request: Request) -> CallId {
+        self.last_call += 1;
         if let Some(leader) = self.leader().and_then(|id| self.nodes.get_mut(&id)) {
-            leader.submit(self.last_command, ControllerCommand::new(request, self.now));
+            leader.submit(CommandId(self.last_call), ControllerCommand::new(request, self.now));
         }
-        self.last_command
+        self.last_call
     }
 
     pub fn fetch(&self, loader: &mut Loader) -> anyhow::Result<()> {
@@ -68,7 +69,7 @@ impl Controllers {
             node.log.node.tick();
             messages.extend(node.run_raft()?);
             node.run_engine(now)?;
-            self.responses.extend(node.responses.drain(..));
+            self.responses.extend(node.responses.drain(..).map(|(id, response)| (id.0, response)));
         }
 
         for message in messages {

@@ -76,9 +76,9 @@ fn main() -> anyhow::Result<()> {
     cluster.controllers.nodes.retain(|id, _| *id == first);
     let retry = ("books".to_owned(), "title, author".to_owned());
     let request = encode_request::<search::Search>(&retry, std::time::Duration::MAX)?;
-    let command = cluster.controllers.send(request.into());
+    let call = cluster.controllers.send(request.into());
     cluster.run_for(2)?;
-    let response = cluster.controllers.responses.remove(&command).context("no response")?;
+    let response = cluster.controllers.responses.remove(&call).context("no response")?;
     ensure!(error_code(&response) == ErrorCode::NotController);
     Ok(())
 }

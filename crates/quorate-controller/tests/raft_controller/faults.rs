@@ -287,7 +287,8 @@ impl FaultTest {
             if self.cluster.nodes[id].controller.image() != image {
                 return Err(format!("node {id} has another image"));
             }
-            if image.controller(*id).is_none() {
+            let registered = image.controller(*id).map(|controller| controller.incarnation);
+            if registered != Some(self.cluster.nodes[id].controller.incarnation()) {
                 return Err(format!("node {id} is not registered"));
             }
         }

@@ -21,6 +21,9 @@ const OMISSION_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// An [`Engine`] whose log is a [`Raft`]. Needs the feature `raft`.
 ///
+/// Use it for a state machine of your own. For `QuorumController`, the crate `quorate-controller`
+/// has `RaftController`, which contains this type and the loop below.
+///
 /// You keep the `Raft`, and run its network and disk. This type takes care of the rest:
 ///
 /// - **Leadership and commits** reach the engine in the order in which they happened.
@@ -37,31 +40,38 @@ const OMISSION_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// the [`deadline`](Self::deadline) is reached:
 ///
 /// ```
-/// use quorate_engine::{CommandHandler, EngineOutput, RaftEngine};
-/// use quorate_raft::InMemoryCluster;
-/// use quorate_types::{NodeId, WallTime};
+/// use std::error::Error;
 ///
-/// fn drive<C: CommandHandler>(
+/// use quorate_engine::{CommandHandler, EngineOutput, RaftEngine};
+/// use quorate_raft::{CommittedData, RaftStorage, StoredRaft};
+/// use quorate_types::{MonoTime, WallTime};
+///
+/// /// In this state machine, a record is one byte and the state is a string.
+/// fn drive<C: CommandHandler<Record = u8, State = String>>(
 ///     engine: &mut RaftEngine<C>,
-///     quorum: &mut InMemoryCluster<C::Record>,
-///     node: NodeId,
+///     node: &mut StoredRaft<impl RaftStorage<Payload = Vec<u8>>>,
+///     now: MonoTime,
 ///     wall_time: WallTime,
-/// ) {
-///     // 1. Pass on the outputs of Raft. Your own driver also executes their I/O here.
-///     while let Some(output) = quorum.poll(node) {
+/// ) -> Result<(), Box<dyn Error>> {
+///     // 1. Pass on the outputs of Raft. Your driver also sends Raft's messages here.
+///     while let Some(output) = node.poll(now)? {
 ///         engine.on_raft_output(&output);
 ///     }
 ///
-///     // 2. Read the committed batches that the engine lacks.
-///     if let Some(offsets) = engine.unapplied_offsets() {
-///         engine.apply_committed(quorum.committed_batches(node, offsets.start));
+///     // 2. Read and decode the committed data that the engine lacks.
+///     while let Some(offsets) = engine.unapplied_offsets()
+///         && let Some(committed) = node.read_committed(offsets.start)?
+///     {
+///         match committed {
+///             CommittedData::Batch(batch) => engine.apply_committed(vec![batch]),
+///             CommittedData::Snapshot { id, data } => {
+///                 engine.install_snapshot(String::from_utf8(data.to_vec())?, id)
+///             }
+///         }
 ///     }
 ///
-///     // 3. Handle commands. In memory, the payload of a batch is a copy of its records.
-///     let now = quorum.now();
-///     if let Some(raft) = quorum.raft_mut(node) {
-///         engine.process(now, wall_time, raft, |records| Some(records.to_vec()));
-///     }
+///     // 3. Handle commands, and encode their records.
+///     engine.process(now, wall_time, node.raft_mut(), |records| Some(records.to_vec()));
 ///
 ///     // 4. Send the responses, run the jobs, and log the errors.
 ///     while let Some(output) = engine.poll() {
@@ -73,6 +83,7 @@ const OMISSION_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 ///             _ => {}
 ///         }
 ///     }
+///     Ok(())
 /// }
 /// ```
 pub struct RaftEngine<C: CommandHandler> {

@@ -113,7 +113,7 @@ impl<R, P, E: FnMut(&[R]) -> Option<P>> Log<R> for RaftLog<'_, P, E> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_raft::{InMemoryCluster, RaftOutput};
+    use quorate_raft::{CommittedData, InMemoryCluster, RaftOutput};
 
     use super::*;
     use crate::DecodedBatch;
@@ -177,14 +177,14 @@ mod tests {
     }
 
     struct SingleVoter {
-        quorum: InMemoryCluster<u64>,
+        quorum: InMemoryCluster,
         epoch: Epoch,
         fault: Option<Fault>,
     }
 
     impl SingleVoter {
         fn new(fault: Option<Fault>) -> SingleVoter {
-            let quorum = InMemoryCluster::new([NODE.0], 1).unwrap();
+            let quorum = InMemoryCluster::new([NODE.0], 1);
             SingleVoter { quorum, epoch: Epoch(0), fault }
         }
     }
@@ -194,7 +194,10 @@ mod tests {
 
         fn log(&mut self) -> impl Log<u64> {
             let now = self.quorum.now();
-            let encode = |batch: &[u64]| (batch.len() <= MAX_BATCH_RECORDS).then(|| batch.to_vec());
+            let encode = |batch: &[u64]| {
+                let bytes = batch.iter().flat_map(|record| record.to_be_bytes());
+                (batch.len() <= MAX_BATCH_RECORDS).then(|| bytes.collect())
+            };
             FaultyLog(RaftLog::new(self.quorum.raft_mut(NODE).unwrap(), now, encode), self.fault)
         }
 
@@ -210,7 +213,7 @@ mod tests {
             self.quorum.resign(NODE, self.epoch);
             loop {
                 self.quorum.step(None);
-                while let Some(output) = self.quorum.poll(NODE) {
+                while let Some(output) = self.quorum.poll(NODE).unwrap() {
                     if let RaftOutput::Leader { epoch, epoch_start: Some(start), .. } = output {
                         self.epoch = epoch;
                         return (epoch, start);
@@ -223,7 +226,17 @@ mod tests {
             while self.quorum.high_watermark(NODE) < self.quorum.raft(NODE).unwrap().log_end() {
                 self.quorum.step(None);
             }
-            self.quorum.committed_batches(NODE, Offset::ZERO).into_iter().map(Into::into).collect()
+
+            let stored = self.quorum.stored_mut(NODE).unwrap();
+            let mut batches = Vec::new();
+            let mut next = Offset::ZERO;
+            while let Some(CommittedData::Batch(batch)) = stored.read_committed(next).unwrap() {
+                let (records, _) = batch.payload.as_chunks();
+                let records = records.iter().copied().map(u64::from_be_bytes).collect::<Vec<_>>();
+                batches.push(batch.with_payload(records).into());
+                next = batch.end;
+            }
+            batches
         }
     }
 }

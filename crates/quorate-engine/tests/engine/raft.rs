@@ -5,7 +5,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use quorate_engine::*;
-use quorate_raft::{DiskOp, DiskSeq, InMemoryCluster, RaftBatch, RaftOutput, ReadId};
+use quorate_raft::{
+    CommittedData, DiskOp, DiskSeq, InMemoryCluster, RaftBatch, RaftOutput, ReadId,
+};
 use quorate_types::{Epoch, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, WallTime};
 
 /// Draws random ids, and remembers the last one.
@@ -60,7 +62,7 @@ fn new_engine() -> RaftEngine<Ids> {
 }
 
 struct Cluster {
-    quorum: InMemoryCluster<u64>,
+    quorum: InMemoryCluster,
     engines: BTreeMap<NodeId, RaftEngine<Ids>>,
     last_command: u64,
     results: Vec<Result<u64, CommandError>>,
@@ -68,7 +70,7 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Cluster {
-        let quorum = InMemoryCluster::new([1, 2, 3], 1).unwrap();
+        let quorum = InMemoryCluster::new([1, 2, 3], 1);
         let engines = quorum.running_nodes().map(|id| (id, new_engine())).collect();
         let mut cluster = Cluster { quorum, engines, last_command: 0, results: Vec::new() };
         cluster.run();
@@ -99,13 +101,23 @@ impl Cluster {
     fn drive_engines(&mut self) {
         let now = self.quorum.now();
         for (id, engine) in &mut self.engines {
-            std::iter::from_fn(|| self.quorum.poll(*id)).for_each(|it| engine.on_raft_output(&it));
-            if let Some(offsets) = engine.unapplied_offsets() {
-                engine.apply_committed(self.quorum.committed_batches(*id, offsets.start));
+            while let Some(output) = self.quorum.poll(*id).unwrap() {
+                engine.on_raft_output(&output);
             }
 
-            let raft = self.quorum.raft_mut(*id).unwrap();
-            engine.process(now, WallTime(0), raft, |records| Some(records.to_vec()));
+            let stored = self.quorum.stored_mut(*id).unwrap();
+            while let Some(offsets) = engine.unapplied_offsets()
+                && let Some(CommittedData::Batch(batch)) =
+                    stored.read_committed(offsets.start).unwrap()
+            {
+                let (records, _) = batch.payload.as_chunks();
+                let records = records.iter().copied().map(u64::from_be_bytes).collect();
+                engine.apply_committed(vec![batch.with_payload(records)]);
+            }
+
+            engine.process(now, WallTime(0), stored.raft_mut(), |records| {
+                Some(records.iter().flat_map(|record| record.to_be_bytes()).collect())
+            });
             while let Some(output) = engine.poll() {
                 match output {
                     EngineOutput::Response { result, .. } => self.results.push(result),
@@ -126,7 +138,7 @@ fn leaders_with_the_same_seed_draw_different_ids() {
 
         let leader = cluster.quorum.leader().unwrap();
         cluster.quorum.crash(leader);
-        cluster.quorum.restart(leader).unwrap();
+        cluster.quorum.restart(leader);
         cluster.engines.insert(leader, new_engine());
         cluster.run();
     }
@@ -255,7 +267,7 @@ fn reading_continues_after_a_snapshot() {
 
 #[test]
 fn a_driver_that_passes_no_committed_batches_gets_an_error() {
-    let mut quorum = InMemoryCluster::<u64>::new([1], 1).unwrap();
+    let mut quorum = InMemoryCluster::<Vec<u8>>::new([1], 1);
     let raft = quorum.raft_mut(NodeId(1)).unwrap();
     let mut engine = new_engine();
     engine.on_raft_output::<()>(&RaftOutput::HighWatermark(Offset(1)));
@@ -350,8 +362,8 @@ fn an_engine_outlives_its_raft_even_if_it_misses_the_restart() {
     let leader = cluster.quorum.leader().unwrap();
     cluster.submit(Command::Draw);
     cluster.quorum.crash(leader);
-    cluster.quorum.restart(leader).unwrap();
-    while cluster.quorum.poll(leader).is_some() {}
+    cluster.quorum.restart(leader);
+    while cluster.quorum.poll(leader).unwrap().is_some() {}
     cluster.drive_engines();
     assert_eq!(cluster.results, [Err(CommandError::OutcomeUnknown)]);
 

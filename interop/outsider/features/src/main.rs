@@ -2,6 +2,8 @@
 //! examples of the README.
 #![allow(unused)]
 
+use quorate::controller::RaftController;
+
 fn readme_controller() {
     include!("readme_1.rs")
 }
