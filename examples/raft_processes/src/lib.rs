@@ -6,6 +6,7 @@
 //! Both use [`storage`], [`transport`] and [`raft_node`]. [`processes`] starts and kills the nodes
 //! on one machine.
 
+pub mod encoding;
 pub mod failover;
 pub mod processes;
 pub mod raft_node;

@@ -8,6 +8,7 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
 use tempfile::TempDir;
 use tokio::time::Instant;
 
@@ -96,7 +97,7 @@ impl Processes {
     }
 
     /// Sends an application's request to a node once, and returns the response.
-    pub async fn call(&self, id: i32, request: Vec<u8>) -> Result<Vec<u8>> {
+    pub async fn call(&self, id: i32, request: Bytes) -> Result<Bytes> {
         let transport = Transport::new(&self.cluster_id);
         transport.call(self.address(id), Message::Application(request), REQUEST_TIMEOUT).await
     }

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use bytes::Bytes;
 use quorate_raft::{
     Config, Destination, RaftInput, RaftOutput, RequestId, RpcError, StorageIdentity, StoredRaft,
 };
@@ -18,6 +19,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::encoding::{decode, encode};
 use crate::storage::RedbStorage;
 use crate::transport::{Message, Responder, Transport};
 
@@ -113,7 +115,7 @@ pub struct RaftNode {
     started_at: Instant,
     bootstrap: Vec<String>,
 
-    calls: JoinSet<RaftInput<Vec<u8>>>,
+    calls: JoinSet<RaftInput<Bytes>>,
     requests: mpsc::Receiver<(Message, Responder)>,
     responders: BTreeMap<RequestId, Responder>,
     last_request: RequestId,
@@ -157,7 +159,7 @@ impl RaftNode {
     }
 
     /// Executes all outputs of Raft, and shows each of them to `observe`.
-    pub fn run_outputs(&mut self, mut observe: impl FnMut(&RaftOutput<Vec<u8>>)) -> Result<()> {
+    pub fn run_outputs(&mut self, mut observe: impl FnMut(&RaftOutput<Bytes>)) -> Result<()> {
         while let Some(output) = self.stored.poll(self.now())? {
             observe(&output);
             match output {
@@ -170,7 +172,7 @@ impl RaftNode {
                         self.transport.clone().call(address, Message::Raft(body), timeout);
                     self.calls.spawn(async move {
                         let result = match response.await {
-                            Ok(bytes) => postcard::from_bytes(&bytes).or(Err(RpcError::Malformed)),
+                            Ok(bytes) => decode(&bytes).or(Err(RpcError::Malformed)),
                             Err(_) => Err(RpcError::Disconnected),
                         };
                         RaftInput::Response { call, result }
@@ -180,7 +182,7 @@ impl RaftNode {
                     if let Some(responder) = self.responders.remove(&to)
                         && let Some(response) = self.stored.peer_response(to, body)?
                     {
-                        responder.send(postcard::to_allocvec(&response)?);
+                        responder.send(encode(&response)?);
                     }
                 }
 
@@ -200,10 +202,7 @@ impl RaftNode {
 
     /// Waits for one event, at most until `deadline`. Returns the event if it is a request for the
     /// application, and otherwise passes it to Raft.
-    pub async fn wait(
-        &mut self,
-        deadline: Option<MonoTime>,
-    ) -> Result<Option<(Vec<u8>, Responder)>> {
+    pub async fn wait(&mut self, deadline: Option<MonoTime>) -> Result<Option<(Bytes, Responder)>> {
         let deadline = deadline.into_iter().chain(self.stored.raft().deadline()).min();
         let timeout = deadline.map_or(Duration::MAX, |deadline| deadline.since(self.now()));
 
@@ -230,9 +229,9 @@ impl RaftNode {
     /// Sends a request to the application on the leader. It fails if no leader is known.
     pub fn call_leader(
         &self,
-        request: Vec<u8>,
+        request: Bytes,
         timeout: Duration,
-    ) -> impl Future<Output = Result<Vec<u8>>> + use<> {
+    ) -> impl Future<Output = Result<Bytes>> + use<> {
         let address = address_of(&self.stored.raft().leader_endpoints());
         self.transport.clone().call(address, Message::Application(request), timeout)
     }

@@ -4,9 +4,12 @@ use std::fs::File;
 use std::path::{self, Path};
 
 use anyhow::{Context, Result};
+use bytes::Bytes;
 use quorate_raft::{RaftBatch, RaftStorage};
 use quorate_types::Offset;
 use redb::{Database, ReadableTable, TableDefinition, WriteTransaction};
+
+use crate::encoding::{decode, encode};
 
 const LOG: TableDefinition<i64, &[u8]> = TableDefinition::new("log");
 const VALUES: TableDefinition<&str, &[u8]> = TableDefinition::new("values");
@@ -49,7 +52,7 @@ impl RedbStorage {
 }
 
 impl RaftStorage for RedbStorage {
-    type Payload = Vec<u8>;
+    type Payload = Bytes;
     type Error = anyhow::Error;
 
     fn read_election(&mut self) -> Result<Option<Vec<u8>>> {
@@ -68,16 +71,16 @@ impl RaftStorage for RedbStorage {
         self.put("snapshot", snapshot)
     }
 
-    fn read_batch(&mut self, from: Offset) -> Result<Option<RaftBatch<Vec<u8>>>> {
+    fn read_batch(&mut self, from: Offset) -> Result<Option<RaftBatch<Bytes>>> {
         let log = self.transaction()?.open_table(LOG)?;
         let first = log.range(from.0..)?.next().transpose()?;
-        Ok(first.map(|(_, bytes)| postcard::from_bytes(bytes.value())).transpose()?)
+        first.map(|(_, bytes)| decode(bytes.value())).transpose()
     }
 
-    fn append(&mut self, batches: &[RaftBatch<Vec<u8>>]) -> Result<()> {
+    fn append(&mut self, batches: &[RaftBatch<Bytes>]) -> Result<()> {
         let mut log = self.transaction()?.open_table(LOG)?;
         for batch in batches {
-            log.insert(batch.base.0, &*postcard::to_allocvec(batch)?)?;
+            log.insert(batch.base.0, &*encode(batch)?)?;
         }
         Ok(())
     }

@@ -7,14 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
 use futures_util::{SinkExt, TryStreamExt};
 use parking_lot::Mutex;
 use quorate_raft::rpc;
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
-use tokio_util::bytes::Bytes;
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
+
+use crate::encoding::{decode, encode};
 
 /// Without a limit, a peer could make this node allocate any amount of memory.
 pub const MAX_MESSAGE_BYTES: usize = 8 << 20;
@@ -25,15 +27,22 @@ pub enum Message {
     /// A request from another node's Raft.
     Raft(rpc::Request),
     /// A request that the application encodes and handles.
-    Application(Vec<u8>),
+    Application(Bytes),
+}
+
+/// The content of a request's frame.
+#[derive(Serialize, Deserialize)]
+struct Envelope {
+    cluster_id: String,
+    message: Message,
 }
 
 /// Dropping it closes the connection, so that the caller tries again.
-pub struct Responder(oneshot::Sender<Vec<u8>>);
+pub struct Responder(oneshot::Sender<Bytes>);
 
 impl Responder {
     /// Responds to the request.
-    pub fn send(self, response: Vec<u8>) {
+    pub fn send(self, response: Bytes) {
         // A caller that is gone needs no response.
         let _ = self.0.send(response);
     }
@@ -55,12 +64,7 @@ impl Transport {
     }
 
     /// Sends a request, and waits for its response.
-    pub async fn call(
-        self,
-        address: String,
-        message: Message,
-        timeout: Duration,
-    ) -> Result<Vec<u8>> {
+    pub async fn call(self, address: String, message: Message, timeout: Duration) -> Result<Bytes> {
         let exchange = async {
             let idle = self.idle.lock().get_mut(&address).and_then(Vec::pop);
             let mut connection = match idle {
@@ -68,9 +72,8 @@ impl Transport {
                 None => framed(TcpStream::connect(&address).await?)?,
             };
 
-            connection
-                .send(Bytes::from(postcard::to_allocvec(&(&self.cluster_id, message))?))
-                .await?;
+            let envelope = Envelope { cluster_id: self.cluster_id.clone(), message };
+            connection.send(encode(&envelope)?).await?;
             let response =
                 connection.try_next().await?.context("the peer has closed the connection")?;
 
@@ -107,13 +110,13 @@ impl Transport {
         let mut connection = framed(stream)?;
         while let Some(frame) = connection.try_next().await? {
             // Another cluster uses the same node ids, epochs and offsets for other records.
-            let (cluster_id, message): (&str, _) = postcard::from_bytes(&frame)?;
+            let Envelope { cluster_id, message } = decode(&frame)?;
             ensure!(cluster_id == self.cluster_id, "the peer is in the cluster {cluster_id:.40}");
 
             let (responder, response) = oneshot::channel();
             requests.send((message, Responder(responder))).await?;
             let Ok(response) = response.await else { break };
-            connection.send(Bytes::from(response)).await?;
+            connection.send(response).await?;
         }
         Ok(())
     }

@@ -81,13 +81,21 @@ impl ControllerCommand {
     /// the engine. A heartbeat extends the broker's session from that time.
     pub fn new(request: impl Into<Request>, received_at: MonoTime) -> ControllerCommand {
         let request = request.into();
-        let api_version = request.key().versions().map_or(0, |versions| versions.max);
+        let api_version = request.key().latest_version();
         let mut context = RequestContext::anonymous(api_version, received_at);
 
         // An ACL for the local host must not admit a client whose address is not known.
         context.host.clear();
         context.request_bytes = request.size(api_version).unwrap_or_default();
         ControllerCommand { context, request }
+    }
+
+    /// Sets the version in which the client has encoded its request. The controller then follows
+    /// the rules of that version, and its response can be encoded in that version.
+    #[must_use]
+    pub fn with_api_version(mut self, version: i16) -> ControllerCommand {
+        self.context.api_version = version;
+        self
     }
 
     /// Sets the authenticated client, for the authorizer and for

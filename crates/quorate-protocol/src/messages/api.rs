@@ -61,6 +61,11 @@ macro_rules! apis {
                 }
             }
 
+            /// The newest version that this crate supports, or 0 for an unknown API.
+            pub fn latest_version(self) -> i16 {
+                self.versions().map_or(0, |versions| versions.max)
+            }
+
             /// Whether the version is flexible (KIP-482), also for unsupported versions.
             pub fn is_flexible(self, version: i16) -> bool {
                 match self {
@@ -205,14 +210,15 @@ macro_rules! any_message {
                 }
             }
 
-            /// Encodes the API key, its newest version and the message, for a transport of your
-            /// own. A peer with an older version of this crate may lack that version of the API.
-            /// During such an upgrade, choose the version with [`encode`](Self::encode).
+            /// Encodes the API key, `version` and the message, for a transport of your own.
+            ///
+            /// Encode a response in the version of its request. For a request, use
+            /// [`ApiKey::latest_version`], or an older version while some peers still run an older
+            /// release of this crate.
             ///
             /// # Errors
-            /// If a value does not fit that version.
-            pub fn encode_with_key(&self) -> Result<Vec<u8>, EncodeError> {
-                let version = self.key().versions().map_or(0, |versions| versions.max);
+            /// If the API lacks that version, or a value does not fit it.
+            pub fn encode_with_key(&self, version: i16) -> Result<Vec<u8>, EncodeError> {
                 let mut writer = Writer::default();
                 writer.put_i16(self.key().code());
                 writer.put_i16(version);
@@ -220,17 +226,18 @@ macro_rules! any_message {
                 Ok(writer.into_inner())
             }
 
-            /// Decodes the result of [`encode_with_key`](Self::encode_with_key).
+            /// Decodes the result of [`encode_with_key`](Self::encode_with_key), and returns the
+            /// message with its version.
             ///
             /// # Errors
             /// If the bytes are malformed, or the API or its version is unknown.
-            pub fn decode_with_key(bytes: &[u8]) -> Result<$any, DecodeError> {
+            pub fn decode_with_key(bytes: &[u8]) -> Result<($any, i16), DecodeError> {
                 let mut reader = Reader::new(bytes);
                 let key = ApiKey::from_code(reader.read_i16()?);
                 let version = reader.read_i16()?;
                 let message = $any::decode_api(key, version, &mut reader)?;
                 reader.finish()?;
-                Ok(message)
+                Ok((message, version))
             }
 
             /// The size of the encoded message in bytes.

@@ -4,5 +4,6 @@ mod batch;
 #[path = "../common/mod.rs"]
 mod common;
 mod frames;
+mod own_transport;
 mod properties;
 mod snapshot;

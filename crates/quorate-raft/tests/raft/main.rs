@@ -29,6 +29,7 @@ mod simulation;
 mod slow_links;
 mod snapshots;
 mod storage_identity;
+mod stored_bytes;
 mod stored_raft;
 mod test_node;
 mod trace;

@@ -1,65 +1,13 @@
-//! What a driver sends and stores survives serde, and is enough for a restart.
+//! What a driver sends and stores is enough for a restart. The crate `quorate` has the golden files
+//! of the serde forms.
 
-use std::fmt::Debug;
-
-use quorate_raft::rpc::{
-    FetchResult, LeaderAndEpoch, PeerFetchResponse, PeerResponse, Request, VoteRequest,
-};
 use quorate_raft::{
     Config, ElectionState, LogSummary, PersistentState, PersistentStateError, Raft, RaftBatch,
     RaftOutput,
 };
-use quorate_types::{
-    ControlRecord, Epoch, ErrorCode, MonoTime, Offset, OffsetAndEpoch, Rng, Uuid, VoterSet,
-};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use quorate_types::{Epoch, ErrorCode, MonoTime, Offset, OffsetAndEpoch, Rng, Uuid, VoterSet};
 
 use crate::node::replica_key;
-
-#[track_caller]
-fn assert_round_trips<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
-    let text = serde_json::to_string(&value).unwrap();
-    assert_eq!(serde_json::from_str::<T>(&text).unwrap(), value);
-
-    let mut bytes = Vec::new();
-    ciborium::into_writer(&value, &mut bytes).unwrap();
-    assert_eq!(ciborium::from_reader::<T, _>(&bytes[..]).unwrap(), value);
-}
-
-#[test]
-fn messages_and_votes_round_trip_as_text_and_as_bytes() {
-    let epoch = Epoch(3);
-    let candidate = replica_key(2);
-    let last = OffsetAndEpoch::new(i64::MAX, 2);
-    assert_round_trips(ElectionState {
-        epoch,
-        leader: None,
-        voted: Some(candidate),
-        incarnation: 7,
-    });
-    assert_round_trips(Request::Vote(VoteRequest {
-        voter: None,
-        candidate,
-        epoch,
-        last,
-        pre_vote: true,
-    }));
-
-    let voters = vec![ControlRecord::Voters(VoterSet::of_ids([1, 2, 3]))];
-    let batches = vec![
-        RaftBatch::control(Offset(0), epoch, voters, Vec::new()),
-        RaftBatch::data(Offset(1), 2, epoch, vec![7u8, 8]),
-    ];
-    assert_round_trips(PeerResponse::Fetch(PeerFetchResponse {
-        error: ErrorCode::Other(12_345),
-        leadership: LeaderAndEpoch::default(),
-        high_watermark: Some(Offset(1)),
-        body: FetchResult::Records(batches),
-        has_damaged_batch: false,
-        max_window: 1,
-    }));
-}
 
 /// The index of a variant would change whenever Kafka adds an error code.
 #[test]

@@ -64,7 +64,7 @@ impl Simulation<KafkaCluster> {
         let closed = NodeInput::Closed { conn: call.conn, by_peer: true };
         self.send_input(call.controller, call.pid, closed)?;
 
-        let version = newest_version(call.api);
+        let version = call.api.latest_version();
         quorate_protocol::messages::Response::from_frame(call.api, version, 0, &frame)
             .map(Some)
             .map_err(|error| InvariantViolation::new("responses can be decoded", error.to_string()))
@@ -81,7 +81,7 @@ impl Simulation<KafkaCluster> {
         let api = request.key();
         let header = RequestHeader {
             api_key: api.code(),
-            api_version: newest_version(api),
+            api_version: api.latest_version(),
             ..Default::default()
         };
         let frame = request.to_frame(&header).expect("the newest version has all fields");
@@ -100,8 +100,4 @@ impl Simulation<KafkaCluster> {
         self.send_input(controller, pid, NodeInput::Frame { conn, frame })?;
         Ok(true)
     }
-}
-
-fn newest_version(api: ApiKey) -> i16 {
-    api.versions().map_or(0, |versions| versions.max)
 }

@@ -8,6 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use bytes::Bytes;
 use quorate_broker::lifecycle::{LifecycleConfig, LifecycleOutput};
 use quorate_broker::replicas::{
     AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
@@ -24,6 +25,7 @@ use quorate_types::{BrokerEpoch, IncarnationId, LeaderEpoch, NodeId, Offset, Top
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
+use crate::encoding::{decode, encode};
 use crate::raft_node::{RECORDS_PER_SNAPSHOT, RaftNode, RunArgs, new_rng};
 use crate::transport::Message;
 
@@ -150,10 +152,12 @@ impl Agent {
         while let Some(output) = self.broker.poll() {
             match output {
                 BrokerOutput::Send { id, request } => {
-                    let call = self.node.call_leader(request.encode_with_key()?, id.timeout());
+                    // While some controllers run an older release, choose an older version here.
+                    let bytes = request.encode_with_key(request.key().latest_version())?;
+                    let call = self.node.call_leader(bytes.into(), id.timeout());
                     self.calls.spawn(async move {
                         let response =
-                            call.await.and_then(|bytes| Ok(Response::decode_with_key(&bytes)?));
+                            call.await.and_then(|bytes| Ok(Response::decode_with_key(&bytes)?.0));
                         let response =
                             response.inspect_err(|error| tracing::info!("{id:?}: {error}"));
                         BrokerInput::Response { id, response: response.ok() }
@@ -175,7 +179,7 @@ impl Agent {
             if let ReplicaRole::Follower(primary) = &replica.role
                 && let Some(address) = primary.address.clone()
             {
-                let report = postcard::to_allocvec(&AgentRequest::CaughtUp {
+                let report = encode(&AgentRequest::CaughtUp {
                     topic: replica.partition.topic,
                     leader_epoch: replica.leader_epoch,
                     standby: primary.follower,
@@ -188,11 +192,9 @@ impl Agent {
         Ok(())
     }
 
-    fn handle_request(&self, bytes: &[u8]) -> Result<Vec<u8>> {
-        match postcard::from_bytes(bytes)? {
-            AgentRequest::Routes => {
-                Ok(postcard::to_allocvec(&routes(self.broker.metadata_cache().image()))?)
-            }
+    fn handle_request(&self, bytes: &[u8]) -> Result<Bytes> {
+        match decode(bytes)? {
+            AgentRequest::Routes => encode(&routes(self.broker.metadata_cache().image())),
             AgentRequest::CaughtUp { topic, leader_epoch, standby, epoch } => {
                 if let Some(replica) = self.replicas.0.get(&PartitionId::new(topic, 0))
                     && let ReplicaRole::Leader(isr) = &replica.role
@@ -205,7 +207,7 @@ impl Agent {
                         Offset::ZERO,
                     )?;
                 }
-                Ok(Vec::new())
+                Ok(Bytes::new())
             }
         }
     }

@@ -8,6 +8,7 @@ use quorate_protocol::messages::{Request, Response};
 
 use super::broker::{AgentRequest, Routes};
 use super::databases::{DatabaseRequest, Databases};
+use crate::encoding::{decode, encode};
 use crate::processes::{Processes, REQUEST_TIMEOUT, VOTERS, retry};
 
 /// The node ids of the brokers.
@@ -79,8 +80,9 @@ impl Cluster {
     }
 
     async fn send_to(&self, id: i32, request: &Request) -> Result<Response> {
-        let bytes = self.processes.call(id, request.encode_with_key()?).await?;
-        let response = Response::decode_with_key(&bytes)?;
+        let bytes = request.encode_with_key(request.key().latest_version())?;
+        let bytes = self.processes.call(id, bytes.into()).await?;
+        let (response, _) = Response::decode_with_key(&bytes)?;
 
         let mut needs_retry = false;
         response.for_each_error_code(|code| needs_retry |= is_transient(code));
@@ -91,9 +93,8 @@ impl Cluster {
     /// Waits until a broker sees this primary and this number of in-sync replicas.
     pub async fn wait_for_primary(&self, name: &str, primary: i32, in_sync: usize) -> Result<()> {
         retry(async || {
-            let bytes =
-                self.processes.call(primary, postcard::to_allocvec(&AgentRequest::Routes)?).await?;
-            let routes: Routes = postcard::from_bytes(&bytes)?;
+            let bytes = self.processes.call(primary, encode(&AgentRequest::Routes)?).await?;
+            let routes: Routes = decode(&bytes)?;
             ensure!(
                 routes.get(name) == Some(&(Some(primary), in_sync)),
                 "broker {primary} sees {routes:?}"

@@ -17,7 +17,17 @@ use crate::transport::{MAX_MESSAGE_BYTES, Responder};
 /// This is tiny, so that a short run has snapshots. A real program keeps the default.
 const MAX_BYTES_BETWEEN_SNAPSHOTS: u64 = 2_000;
 
+/// A batch must fit into one message, together with Raft's own fields.
+pub const MAX_BATCH_BYTES: usize = MAX_MESSAGE_BYTES / 2;
+
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Where a response goes. It has the version of its request, because the caller may run an older
+/// release that does not know the newest version.
+struct Caller {
+    responder: Responder,
+    version: i16,
+}
 
 /// Runs until the process is killed, or the node must stop.
 pub async fn run(args: &RunArgs, config: ControllerConfig) -> Result<()> {
@@ -39,8 +49,10 @@ pub async fn run(args: &RunArgs, config: ControllerConfig) -> Result<()> {
 
         if let Some((bytes, responder)) = node.wait(controller.deadline()).await? {
             match Request::decode_with_key(&bytes) {
-                Ok(request) => {
-                    controller.submit(ControllerCommand::new(request, node.now()), responder)
+                Ok((request, version)) => {
+                    let command =
+                        ControllerCommand::new(request, node.now()).with_api_version(version);
+                    controller.submit(command, Caller { responder, version });
                 }
                 Err(error) => tracing::info!("a malformed request: {error}"),
             }
@@ -48,7 +60,7 @@ pub async fn run(args: &RunArgs, config: ControllerConfig) -> Result<()> {
     }
 }
 
-fn new_controller(cluster_id: &str, config: ControllerConfig) -> Result<RaftController<Responder>> {
+fn new_controller(cluster_id: &str, config: ControllerConfig) -> Result<RaftController<Caller>> {
     // With a clock, the controller logs a placer or manager that blocks the event loop.
     let started_at = Instant::now();
     let controller =
@@ -56,20 +68,21 @@ fn new_controller(cluster_id: &str, config: ControllerConfig) -> Result<RaftCont
 
     let mut limits = RaftControllerConfig::default();
     limits.max_bytes_between_snapshots = MAX_BYTES_BETWEEN_SNAPSHOTS;
-    limits.max_batch_bytes = MAX_MESSAGE_BYTES / 2;
+    limits.max_batch_bytes = MAX_BATCH_BYTES;
     Ok(RaftController::new(controller, limits, new_rng()?))
 }
 
-fn execute(node: &RaftNode, output: RaftControllerOutput<Responder>) -> Result<()> {
+fn execute(node: &RaftNode, output: RaftControllerOutput<Caller>) -> Result<()> {
     match output {
         RaftControllerOutput::Response { reply_to, response } => {
-            match response.map(|response| response.encode_with_key()) {
-                Some(Ok(bytes)) => reply_to.send(bytes),
+            match response.map(|response| response.encode_with_key(reply_to.version)) {
+                Some(Ok(bytes)) => reply_to.responder.send(bytes.into()),
                 other => tracing::warn!("a request has no response: {other:?}"),
             }
         }
         RaftControllerOutput::SendToLeader { request, .. } => {
-            tokio::spawn(node.call_leader(request.encode_with_key()?, REGISTRATION_TIMEOUT));
+            let bytes = request.encode_with_key(request.key().latest_version())?;
+            tokio::spawn(node.call_leader(bytes.into(), REGISTRATION_TIMEOUT));
         }
         RaftControllerOutput::Job(job) => drop(tokio::task::spawn_blocking(|| job.run())),
 

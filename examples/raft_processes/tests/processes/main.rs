@@ -5,6 +5,7 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
 use quorate_controller::feature_upgrade;
 use quorate_metadata::Features;
 use quorate_protocol::messages::{Response, UpdateFeaturesRequest};
@@ -17,7 +18,7 @@ use raft_processes::storage::RedbStorage;
 
 const FAILOVER: &str = env!("CARGO_BIN_EXE_failover");
 
-fn check_storage(suite: RaftStorageSuite<Vec<u8>>) {
+fn check_storage(suite: RaftStorageSuite<Bytes>) {
     let directory = tempfile::tempdir().unwrap();
     suite.check(|name| RedbStorage::open(&directory.path().join(name))).unwrap();
 }

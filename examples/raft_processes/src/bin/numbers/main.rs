@@ -8,6 +8,7 @@ use std::{env, io};
 
 use anyhow::{Result, ensure};
 use clap::{Parser, Subcommand};
+use raft_processes::encoding::{decode, encode};
 use raft_processes::processes::{Processes, VOTERS, retry};
 use raft_processes::raft_node::{self, FormatArgs, RunArgs};
 
@@ -81,7 +82,7 @@ async fn demonstrate() -> Result<()> {
 async fn insert_all(processes: &Processes, numbers: Range<u64>) -> Result<i32> {
     let mut nodes = VOTERS;
     for number in numbers {
-        let request = postcard::to_allocvec(&Request::Insert(number))?;
+        let request = encode(&Request::Insert(number))?;
         retry(async || {
             processes.call(nodes[0], request.clone()).await.inspect_err(|_| nodes.rotate_left(1))
         })
@@ -92,8 +93,8 @@ async fn insert_all(processes: &Processes, numbers: Range<u64>) -> Result<i32> {
 
 async fn wait_for_numbers(processes: &Processes, id: i32, expected: Range<u64>) -> Result<()> {
     retry(async || {
-        let response = processes.call(id, postcard::to_allocvec(&Request::List)?).await?;
-        let numbers: BTreeSet<u64> = postcard::from_bytes(&response)?;
+        let response = processes.call(id, encode(&Request::List)?).await?;
+        let numbers: BTreeSet<u64> = decode(&response)?;
         ensure!(numbers == expected.clone().collect(), "node {id} has the numbers {numbers:?}");
         Ok(())
     })

@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
+use bytes::Bytes;
 use quorate_raft::{CommittedData, RaftBatch, Role};
 use quorate_types::OffsetAndEpoch;
+use raft_processes::encoding::{decode, encode};
 use raft_processes::raft_node::{RECORDS_PER_SNAPSHOT, RaftNode, RunArgs};
 use raft_processes::transport::Responder;
 use serde::{Deserialize, Serialize};
@@ -40,9 +42,9 @@ pub async fn run(args: &RunArgs) -> Result<()> {
         }
 
         if let Some((bytes, responder)) = node.wait(None).await? {
-            match postcard::from_bytes(&bytes) {
+            match decode(&bytes) {
                 Ok(Request::Insert(number)) => state.insert(&mut node, number, responder),
-                Ok(Request::List) => responder.send(postcard::to_allocvec(&state.numbers)?),
+                Ok(Request::List) => responder.send(encode(&state.numbers)?),
                 Err(error) => tracing::info!("a malformed request: {error}"),
             }
         }
@@ -53,7 +55,8 @@ impl Numbers {
     fn insert(&mut self, node: &mut RaftNode, number: u64, responder: Responder) {
         let now = node.now();
         let raft = node.stored.raft_mut();
-        let batch = RaftBatch::data(raft.log_end(), 1, raft.epoch(), number.to_be_bytes().to_vec());
+        let payload = Bytes::copy_from_slice(&number.to_be_bytes());
+        let batch = RaftBatch::data(raft.log_end(), 1, raft.epoch(), payload);
 
         // Any node but the leader drops the responder, which makes the client try the next node.
         if raft.append(now, batch.epoch, batch.base, vec![batch]).is_ok() {
@@ -65,7 +68,7 @@ impl Numbers {
         while let Some(committed) = node.stored.read_committed(self.applied.offset)? {
             match committed {
                 CommittedData::Snapshot { id, data } => {
-                    self.numbers = postcard::from_bytes(data)?;
+                    self.numbers = decode(data)?;
                     self.applied = id;
                 }
                 CommittedData::Batch(batch) => {
@@ -77,12 +80,12 @@ impl Numbers {
             }
 
             if let Some(responder) = self.pending.remove(&self.applied) {
-                responder.send(Vec::new());
+                responder.send(Bytes::new());
             }
         }
 
         if self.applied.offset - node.stored.snapshot_end() >= RECORDS_PER_SNAPSHOT {
-            node.stored.save_snapshot(self.applied, &postcard::to_allocvec(&self.numbers)?)?;
+            node.stored.save_snapshot(self.applied, &encode(&self.numbers)?)?;
         }
         Ok(())
     }
