@@ -130,8 +130,8 @@ pub enum RaftStorageError {
     /// The storage has not returned the batch that was appended at this offset.
     #[error("the storage has lost or changed the batch at offset {0}, or no batch begins there")]
     MissingBatch(Offset),
-    /// A stored value does not match its checksum, or is missing beside other data.
-    #[error("the stored {part} is damaged or missing. {REPLACEMENT_RULES}")]
+    /// A stored value does not match its checksum, or is missing or outdated beside other data.
+    #[error("the stored {part} is damaged, outdated or missing. {REPLACEMENT_RULES}")]
     Damaged {
         /// The election state or the snapshot.
         part: &'static str,
@@ -171,8 +171,14 @@ pub enum RaftStorageError {
         local: ReplicaKey,
     },
     /// Only a new storage can be formatted.
-    #[error("the storage is in use already, so formatting it was refused")]
-    NotEmpty,
+    #[error("the storage is formatted already, for {0}; it was left unchanged")]
+    AlreadyFormatted(Box<StorageIdentity>),
+    /// Static voters were given for a storage that has its own voters.
+    #[error(
+        "the storage has voters that can change, so start this node without static voters; a \
+         replaced disk would otherwise vote as one of them"
+    )]
+    UnexpectedStaticVoters,
     /// Initial voters were given for a storage that is not one of them.
     #[error(
         "the initial voters do not include node {0}, with this directory id; format a node that \

@@ -16,8 +16,8 @@ use super::snapshot::{SNAPSHOT, Snapshot};
 use super::{RaftPayload, RaftStorage, RaftStorageError, StorageIdentity, failed};
 use crate::rpc::{FetchResult, FetchSnapshotResponse, PeerResponse, Response};
 use crate::{
-    Config, DiskOp, DiskSeq, ElectionState, LogSummary, PersistentState, Raft, RaftBatch,
-    RaftInput, RaftOutput, RequestId,
+    Config, DiskOp, DiskSeq, ElectionState, LogSummary, PersistentState, PersistentStateError,
+    Raft, RaftBatch, RaftInput, RaftOutput, RequestId,
 };
 
 /// Estimates of what a batch takes in a message besides its payload.
@@ -130,17 +130,18 @@ impl<S: RaftStorage> StoredRaft<S> {
     /// check these rules.
     ///
     /// # Errors
-    /// If the storage is not empty, or fails. After a failure or a crash, you can format it again.
-    /// Also if an initial voter has no directory id, or if `identity` is not among them.
+    /// If the storage is not empty, or fails. Also if an initial voter has no directory id, or if
+    /// `identity` is not among them. After a crash, call this function again: it completes the
+    /// formatting, or names the identity that is already stored.
     pub fn format(
         storage: &mut S,
         identity: &StorageIdentity,
         initial_voters: Option<&VoterSet>,
     ) -> Result<(), RaftStorageError> {
-        if storage.read_election().map_err(failed("read_election"))?.is_some()
-            || has_records(storage)?
-        {
-            return Err(RaftStorageError::NotEmpty);
+        match read_identity(storage) {
+            Err(RaftStorageError::NotFormatted) => {}
+            Err(error) => return Err(error),
+            Ok((stored, _)) => return Err(RaftStorageError::AlreadyFormatted(Box::new(stored))),
         }
 
         let start = OffsetAndEpoch::default();
@@ -171,7 +172,8 @@ impl<S: RaftStorage> StoredRaft<S> {
     ///
     /// # Errors
     /// If the storage is not formatted, or was formatted for another cluster, node id or directory
-    /// id. Also if it fails, is damaged, or was written by a newer version of this crate.
+    /// id. Also if it fails, is damaged, or was written by a newer version of this crate, and if it
+    /// has its own voters although you pass `static_voters`.
     pub fn open(
         mut storage: S,
         cluster_id: &str,
@@ -196,11 +198,16 @@ impl<S: RaftStorage> StoredRaft<S> {
         let snapshot = storage.read_snapshot().map_err(failed("read_snapshot"))?;
         let snapshot =
             Snapshot::decode(snapshot.ok_or(RaftStorageError::Damaged { part: SNAPSHOT })?)?;
+
+        // Raft would ignore the static voters now, but use them after the disk is replaced.
+        if static_voters.is_some() && snapshot.version > KRaftVersion::STATIC {
+            return Err(RaftStorageError::UnexpectedStaticVoters);
+        }
+
         let log = summarize_log(&mut storage, &snapshot)?;
         let log_start = log.start;
-
         let state = PersistentState { election: Some(election), log, static_voters };
-        let raft = Raft::new(config, state, rng, now).map_err(RaftStorageError::Inconsistent)?;
+        let raft = Raft::new(config, state, rng, now).map_err(start_error)?;
         storage.delete_before(log_start).map_err(failed("delete_before"))?;
 
         Ok(StoredRaft {
@@ -573,6 +580,16 @@ fn read_identity<S: RaftStorage>(
         Some(bytes) => StorageIdentity::decode(&bytes),
         None if has_records(storage)? => Err(RaftStorageError::Damaged { part: ELECTION_STATE }),
         None => Err(RaftStorageError::NotFormatted),
+    }
+}
+
+/// Raft's own texts for the election state are about Kafka's file, and advise to restore that file.
+fn start_error(error: PersistentStateError) -> RaftStorageError {
+    match error {
+        PersistentStateError::VoteLost { .. } | PersistentStateError::ImpossibleEpoch { .. } => {
+            RaftStorageError::Damaged { part: ELECTION_STATE }
+        }
+        other => RaftStorageError::Inconsistent(other),
     }
 }
 

@@ -105,9 +105,9 @@ fn a_storage_that_has_lost_a_value_or_has_an_old_vote_does_not_start() {
     let formatted = content(&Disk::formatted(0));
 
     for (part, source, reason) in [
-        (ELECTION, &empty, "election state is damaged or missing"),
-        (SNAPSHOT, &empty, "snapshot is damaged or missing"),
-        (ELECTION, &formatted, "no longer knows its vote"),
+        (ELECTION, &empty, "election state is damaged, outdated or missing"),
+        (SNAPSHOT, &empty, "snapshot is damaged, outdated or missing"),
+        (ELECTION, &formatted, "election state is damaged, outdated or missing"),
     ] {
         let disk = used_disk();
         disk.0.borrow_mut().written[part] = source[part].clone();
@@ -145,8 +145,9 @@ fn a_storage_with_an_identity_a_snapshot_or_records_is_not_formatted_again() {
         disk.0.borrow_mut().written[part] = content(&used_disk())[part].clone();
         let before = content(&disk);
 
-        let result = StoredRaft::format(&mut disk, &identity(0), None);
-        assert!(matches!(result, Err(RaftStorageError::NotEmpty)));
+        let error = StoredRaft::format(&mut disk, &identity(1), None).unwrap_err().to_string();
+        let expected = if part == ELECTION { &identity(0).to_string() } else { "or missing" };
+        assert!(error.contains(expected), "{error}");
         assert_eq!(content(&disk), before);
     }
 }
@@ -167,6 +168,15 @@ fn initial_voters_must_have_directory_ids_and_include_this_storage() {
         assert!(matches!(result, Err(RaftStorageError::NotAnInitialVoter(_))));
     }
     assert_eq!(content(&disk), content(&Disk::default()));
+}
+
+#[test]
+fn static_voters_are_refused_beside_initial_voters() {
+    let mut disk = Disk::default();
+    StoredRaft::format(&mut disk, &identity(0), Some(&initial_voters())).unwrap();
+
+    let result = crate::stored_raft::open(0, 3, &disk, MonoTime::ZERO);
+    assert!(matches!(result, Err(RaftStorageError::UnexpectedStaticVoters)));
 }
 
 #[test]
