@@ -17,15 +17,20 @@ use quorate_raft::{
     CommittedData, Raft, RaftOutput, RaftPayload, RaftStorage, RaftStorageError, StoredRaft,
 };
 use quorate_types::{
-    Epoch, IncarnationId, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, WallTime,
+    Backoff, Epoch, IncarnationId, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng,
+    WallTime,
 };
 
 use crate::{
     ControllerCommand, ControllerSoftState, ControllerTask, QuorumController, failure_response,
 };
 
-/// A registration that has not reached the metadata after this time is sent again.
-const REGISTRATION_INTERVAL: Duration = Duration::from_secs(1);
+/// A registration that the metadata lacks is sent again, with a backoff between these delays.
+const MIN_REGISTRATION_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_REGISTRATION_BACKOFF: Duration = Duration::from_secs(30);
+
+/// A few registrations can be lost on their way. So many to one leader have another cause.
+const REGISTRATIONS_BEFORE_WARNING: u32 = 4;
 
 /// What a batch takes in the log besides its records, as in Kafka's format. Without this, the tiny
 /// batches of an idle controller would hardly count towards a snapshot.
@@ -70,8 +75,10 @@ pub enum RaftControllerOutput<T> {
         /// `None` if a controller does not handle the request's API, such as Produce.
         response: Option<Response>,
     },
-    /// Send this request, which registers this node, to the leader. Submit it there like any other
-    /// request. Ignore its response, because the request is repeated until it has taken effect.
+    /// Send this request, which registers this node, to the leader, and submit it there. With an
+    /// authorizer, [its principal](ControllerCommand::with_principal) needs the permission
+    /// ClusterAction. Ignore the response, because the request is repeated until it has taken
+    /// effect.
     SendToLeader {
         /// The leader, whose address is in [`Raft::leader_endpoints`].
         leader: NodeId,
@@ -176,10 +183,15 @@ pub struct RaftController<T> {
     /// The value in Raft at the latest round.
     kraft_version: KRaftVersion,
     bytes_since_snapshot: u64,
+    /// Where the log had grown enough. A snapshot is due once this offset is committed.
+    next_snapshot_end: Option<Offset>,
 
     incarnation: IncarnationId,
-    /// When to send the registration again, while the metadata lacks it.
-    next_registration: Option<MonoTime>,
+    /// Whether the metadata lacks this incarnation, and a leader could register it.
+    is_registering: bool,
+    /// The latest epoch in which a registration was needed, and the attempts in that epoch.
+    registration_epoch: Epoch,
+    registration_backoff: Backoff,
 
     last_command: CommandId,
     /// The requests are kept, because the response to a failure lists their items.
@@ -204,7 +216,10 @@ impl<T> RaftController<T> {
             config,
             kraft_version: KRaftVersion::STATIC,
             bytes_since_snapshot: 0,
-            next_registration: None,
+            next_snapshot_end: None,
+            is_registering: false,
+            registration_epoch: Epoch(0),
+            registration_backoff: Backoff::new(MIN_REGISTRATION_BACKOFF, MAX_REGISTRATION_BACKOFF),
             last_command: CommandId(0),
             pending: BTreeMap::new(),
             outputs: VecDeque::new(),
@@ -268,7 +283,8 @@ impl<T> RaftController<T> {
     /// The latest time for the next run of the event loop. A time in the past means at once. Raft
     /// has a [deadline](Raft::deadline) of its own.
     pub fn deadline(&self) -> Option<MonoTime> {
-        self.engine.deadline().into_iter().chain(self.next_registration).min()
+        let registration = self.is_registering.then(|| self.registration_backoff.retry_at());
+        self.engine.deadline().into_iter().chain(registration).min()
     }
 
     /// The committed metadata that this node has applied. Other nodes may have applied more.
@@ -323,6 +339,7 @@ impl<T> RaftController<T> {
                     })?;
                     self.engine.install_snapshot(snapshot.image, id);
                     self.bytes_since_snapshot = 0;
+                    self.next_snapshot_end = None;
                 }
 
                 // A faulty leader can name a high watermark within a batch. The engine ignores that
@@ -345,19 +362,23 @@ impl<T> RaftController<T> {
         &mut self,
         raft: &mut StoredRaft<S>,
     ) -> Result<(), RaftStorageError> {
-        if self.bytes_since_snapshot < self.config.max_bytes_between_snapshots {
-            return Ok(());
+        // A leader counts its batches before their commit, and the snapshot must contain them.
+        if self.next_snapshot_end.is_none()
+            && self.bytes_since_snapshot >= self.config.max_bytes_between_snapshots.max(1)
+        {
+            self.bytes_since_snapshot = 0;
+            self.next_snapshot_end = Some(self.engine().last_applied().0);
         }
+        let Some(due_end) = self.next_snapshot_end else { return Ok(()) };
 
         // The format of a snapshot depends on the metadata version, which a new cluster lacks.
         let Some(snapshot) = self.engine.engine().snapshot().filter(|snapshot| {
-            snapshot.end.offset > raft.snapshot_end()
-                && snapshot.state.features().has_metadata_version()
+            snapshot.end.offset >= due_end && snapshot.state.features().has_metadata_version()
         }) else {
             return Ok(());
         };
 
-        self.bytes_since_snapshot = 0;
+        self.next_snapshot_end = None;
         match encode_snapshot(&snapshot) {
             Ok(bytes) => raft.save_snapshot(snapshot.end, &bytes)?,
             // All nodes have the same metadata, so stopping would end the whole cluster.
@@ -373,17 +394,34 @@ impl<T> RaftController<T> {
     /// Announces the feature levels that this node supports (KIP-919). The controller refuses an
     /// upgrade until all voters have done that.
     fn register_if_due<P>(&mut self, now: MonoTime, raft: &Raft<P>) {
-        // Two processes with one node id would replace each other's registration without end.
-        let leader = raft.leader().filter(|_| !raft.is_identity_contested());
-        let Some(leader) = leader.filter(|_| self.needs_registration(raft.id())) else {
-            self.next_registration = None;
-            return;
-        };
-        if self.next_registration.is_some_and(|at| now < at) {
+        // A second process with a voter's id must not replace that voter's registration.
+        let leader = raft
+            .leader()
+            .filter(|_| !raft.is_identity_contested() && self.needs_registration(raft.id()));
+        self.is_registering = leader.is_some();
+        let Some(leader) = leader else { return };
+
+        // A success does not reset the backoff. In a static quorum, two processes with one id would
+        // otherwise replace each other's registration as fast as the log commits.
+        if raft.epoch() > self.registration_epoch {
+            self.registration_epoch = raft.epoch();
+            self.registration_backoff.reset();
+        }
+        if now < self.registration_backoff.retry_at() {
             return;
         }
+        self.registration_backoff.on_failure(now);
 
-        self.next_registration = Some(now + REGISTRATION_INTERVAL);
+        if self.registration_backoff.failures() >= REGISTRATIONS_BEFORE_WARNING {
+            tracing::warn!(
+                target: "quorate.events",
+                "controller {} is not registered after several attempts, so upgrades are refused; \
+                 check that its requests reach the leader {leader}, that they have the permission \
+                 ClusterAction, and that no other process has its id",
+                raft.id()
+            );
+        }
+
         let controller = self.engine().controller();
         let request = Request::from(controller.registration(raft.id(), self.incarnation));
         if leader == raft.id() {

@@ -50,6 +50,8 @@ pub struct Node {
     pub raft: StoredRaft<Disk>,
     /// A response goes to the number of its call, or to nobody.
     pub controller: RaftController<Option<u64>>,
+    /// The calls that have no response yet.
+    pub pending_calls: BTreeSet<u64>,
 }
 
 enum Message {
@@ -145,7 +147,7 @@ impl Cluster {
 
             let controller = QuorumController::new(CLUSTER_ID, self.config.clone());
             let controller = RaftController::new(controller, self.limits.clone(), self.rng.fork());
-            self.nodes.insert(id, Node { raft, controller });
+            self.nodes.insert(id, Node { raft, controller, pending_calls: BTreeSet::new() });
         }
         Ok(())
     }
@@ -160,6 +162,7 @@ impl Cluster {
     pub fn submit(&mut self, id: NodeId, call: u64, request: Request) {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.controller.submit(ControllerCommand::new(request, self.now), Some(call));
+            node.pending_calls.insert(call);
         }
     }
 
@@ -169,12 +172,17 @@ impl Cluster {
 
         // A node runs only for a message or at a deadline, so a missing deadline stalls the test.
         for id in NODES {
+            let mut rounds = 0;
             while let Some(node) = self.nodes.get(&id)
                 && [node.raft.raft().deadline(), node.controller.deadline()]
                     .into_iter()
                     .flatten()
                     .any(|deadline| deadline <= self.now)
             {
+                rounds += 1;
+                if rounds > 100 {
+                    return Err(format!("the deadline of node {id} stays in the past"));
+                }
                 self.deliver(id, Message::Raft(RaftInput::Tick))?;
             }
         }
@@ -250,7 +258,8 @@ impl Cluster {
         while let Some(output) = node.controller.poll() {
             match output {
                 RaftControllerOutput::Response { reply_to: Some(call), response } => {
-                    assert!(self.responses.insert(call, response).is_none(), "a second response");
+                    assert!(node.pending_calls.remove(&call), "a second response");
+                    self.responses.insert(call, response);
                 }
                 RaftControllerOutput::SendToLeader { leader, request } => {
                     let to = self.address(leader);

@@ -2,6 +2,7 @@
 //!
 //! - No node stops, except for a power failure, and each node starts again from its disk.
 //! - The active controller has every value that was acknowledged before it became active.
+//! - Each request has exactly one response, unless its node crashes.
 //! - After the faults, all nodes are registered voters with equal images.
 
 use std::collections::BTreeSet;
@@ -286,6 +287,9 @@ impl FaultTest {
         for id in self.cluster.disks.keys() {
             if self.cluster.nodes[id].controller.image() != image {
                 return Err(format!("node {id} has another image"));
+            }
+            if let Some(call) = self.cluster.nodes[id].pending_calls.first() {
+                return Err(format!("node {id} has not responded to request {call}"));
             }
             let registered = image.controller(*id).map(|controller| controller.incarnation);
             if registered != Some(self.cluster.nodes[id].controller.incarnation()) {

@@ -14,7 +14,7 @@ use quorate_protocol::messages::{
     BrokerRegistrationRequest, ProduceRequest, Request, Response, UpdateFeaturesRequest,
 };
 use quorate_raft::{RaftBatch, RaftStorage};
-use quorate_types::{ErrorCode, NodeId, Offset, VersionRange};
+use quorate_types::{ErrorCode, IncarnationId, NodeId, Offset, VersionRange};
 
 use crate::cluster::{CLUSTER_ID, Checked, Cluster, Store, VALUES, put_request};
 
@@ -95,10 +95,13 @@ fn the_bytes_of_the_log_count_towards_a_snapshot_on_every_node_and_across_restar
         cluster.nodes.clear();
         let active = start(&mut cluster);
         put(&mut cluster, active, key, &"x".repeat(30_000)).unwrap();
+        let end = cluster.nodes[&active].controller.engine().stable_end();
         run_for(&mut cluster, 1).unwrap();
 
         for node in cluster.nodes.values() {
+            let covers_value = node.raft.snapshot_end() >= end;
             assert_eq!(node.raft.snapshot_end() > Offset::ZERO, key == 4, "after {key} values");
+            assert_eq!(covers_value, key == 4);
         }
     }
 }
@@ -157,6 +160,27 @@ fn restarted_nodes_register_their_levels_and_an_old_version_stops_after_the_upgr
     cluster.start_nodes().unwrap();
     let failure = run_for(&mut cluster, 6).unwrap_err();
     assert!(failure.contains("has finalized level 2"), "{failure}");
+}
+
+#[test]
+fn a_registration_that_is_replaced_again_and_again_is_repeated_with_a_backoff() {
+    let mut cluster = Cluster::format(1);
+    let active = start(&mut cluster);
+    let id = standby(&cluster);
+
+    // Another process with the same id registers whenever it finds the standby's registration.
+    let other = IncarnationId(cluster.rng.uuid());
+    let request = cluster.nodes[&id].controller.engine().controller().registration(id, other);
+    let mut count = 0;
+    let end = cluster.now + Duration::from_secs(20);
+    while cluster.now < end {
+        if cluster.nodes[&active].controller.image().controller(id).unwrap().incarnation != other {
+            count += 1;
+            call(&mut cluster, active, request.clone());
+        }
+        cluster.step().unwrap();
+    }
+    assert!((3..=6).contains(&count), "{count} registrations");
 }
 
 #[test]
