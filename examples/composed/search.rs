@@ -9,6 +9,7 @@ use quorate_placement::{
 };
 use quorate_types::{NodeId, Rng};
 
+/// A fixed id suits only a cluster in memory. A real cluster draws a random id at its creation.
 pub const CLUSTER_ID: &str = "search";
 
 /// Keeps all replicas on brokers that have the label `disk=ssd`.

@@ -12,3 +12,4 @@ pub mod processes;
 pub mod raft_node;
 pub mod storage;
 pub mod transport;
+pub mod warnings;

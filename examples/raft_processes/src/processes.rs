@@ -7,11 +7,13 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use quorate_raft::rpc;
 use tempfile::TempDir;
 use tokio::time::Instant;
 
+use crate::encoding::decode;
 use crate::transport::{Message, Transport};
 
 /// The node ids of the voters.
@@ -100,6 +102,16 @@ impl Processes {
     pub async fn call(&self, id: i32, request: Bytes) -> Result<Bytes> {
         let transport = Transport::new(&self.cluster_id);
         transport.call(self.address(id), Message::Application(request), REQUEST_TIMEOUT).await
+    }
+
+    /// Asks a node for the voters and their progress. Only the leader knows them.
+    pub async fn describe_quorum(&self, id: i32) -> Result<rpc::DescribeQuorumResponse> {
+        let request = Message::Raft(rpc::Request::DescribeQuorum);
+        let transport = Transport::new(&self.cluster_id);
+        match decode(&transport.call(self.address(id), request, REQUEST_TIMEOUT).await?)? {
+            rpc::Response::DescribeQuorum(response) => Ok(response),
+            other => bail!("an unexpected response: {other:?}"),
+        }
     }
 
     /// Returns the first line with `text` that a node has logged since its latest start.

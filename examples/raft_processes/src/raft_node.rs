@@ -4,6 +4,7 @@
 //! run on tokio's other threads.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,7 +12,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use quorate_raft::{
-    Config, Destination, RaftInput, RaftOutput, RequestId, RpcError, StorageIdentity, StoredRaft,
+    Config, Destination, OutboundId, RaftInput, RaftOutput, RequestId, RpcError, StorageIdentity,
+    StoredRaft, rpc,
 };
 use quorate_types::{Endpoint, MonoTime, NodeId, ReplicaKey, Rng, Voter, VoterSet};
 use tokio::net::TcpListener;
@@ -21,9 +23,13 @@ use tokio::time::Instant;
 
 use crate::encoding::{decode, encode};
 use crate::storage::RedbStorage;
-use crate::transport::{Message, Responder, Transport};
+use crate::transport::{Message, Queues, Responder, Transport};
+use crate::warnings::Warnings;
 
 const STORAGE_FILE: &str = "raft.redb";
+
+/// So many requests can wait for the loop, which then takes them all at once.
+const QUEUE_CAPACITY: usize = 256;
 
 /// This is tiny, so that a short run has snapshots. Kafka writes one after 20 MB of records.
 pub const RECORDS_PER_SNAPSHOT: i64 = 30;
@@ -34,7 +40,7 @@ pub struct NodeArgs {
     /// The node id, which is unique in the cluster.
     #[arg(long, value_parser = clap::value_parser!(i32).range(0..))]
     pub id: i32,
-    /// An existing directory, for this node alone.
+    /// A directory for this node alone.
     #[arg(long)]
     pub directory: PathBuf,
     /// Where this node listens, and the others reach it.
@@ -87,6 +93,8 @@ pub fn format(args: &FormatArgs) -> Result<String> {
     let initial_voters = args.cluster_id.is_none().then_some(&only_this_node);
 
     let file = args.node.directory.join(STORAGE_FILE);
+    fs::create_dir_all(&args.node.directory)
+        .with_context(|| format!("cannot create {}", args.node.directory.display()))?;
     StoredRaft::format(&mut RedbStorage::open(&file)?, &identity, initial_voters)
         .with_context(|| format!("cannot format {}", file.display()))?;
     Ok(identity.cluster_id)
@@ -112,13 +120,24 @@ pub struct RaftNode {
     pub stored: StoredRaft<RedbStorage>,
     /// The connections to other nodes, which the application may also use.
     pub transport: Transport,
+    /// The warnings, whose rate limit the application may also use.
+    pub warnings: Warnings,
     started_at: Instant,
     bootstrap: Vec<String>,
+    is_controller: bool,
 
-    calls: JoinSet<RaftInput<Bytes>>,
-    requests: mpsc::Receiver<(Message, Responder)>,
+    calls: JoinSet<EndedCall>,
+    raft_requests: mpsc::Receiver<(rpc::Request, Responder)>,
+    application_requests: mpsc::Receiver<(Bytes, Responder)>,
     responders: BTreeMap<RequestId, Responder>,
     last_request: RequestId,
+}
+
+/// A request of Raft, with its response or the reason for its failure.
+struct EndedCall {
+    call: OutboundId,
+    address: String,
+    result: Result<rpc::PeerResponse<Bytes>>,
 }
 
 impl RaftNode {
@@ -138,16 +157,20 @@ impl RaftNode {
         let listener = TcpListener::bind(address).await;
         let listener = listener.with_context(|| format!("cannot listen at {address}"))?;
         let transport = Transport::new(&args.cluster_id);
-        let (sender, requests) = mpsc::channel(64);
-        tokio::spawn(transport.clone().listen(listener, sender));
+        let (raft, raft_requests) = mpsc::channel(QUEUE_CAPACITY);
+        let (application, application_requests) = mpsc::channel(QUEUE_CAPACITY);
+        tokio::spawn(transport.clone().listen(listener, Queues { raft, application }));
 
         Ok(RaftNode {
             stored,
             transport,
+            warnings: Warnings::default(),
             started_at: Instant::now(),
             bootstrap: args.bootstrap.clone(),
+            is_controller,
             calls: JoinSet::new(),
-            requests,
+            raft_requests,
+            application_requests,
             responders: BTreeMap::new(),
             last_request: RequestId(0),
         })
@@ -168,23 +191,9 @@ impl RaftNode {
                         Destination::Node { endpoints, .. } => address_of(&endpoints),
                         Destination::Bootstrap(index) => self.bootstrap[index].clone(),
                     };
-                    let response =
-                        self.transport.clone().call(address, Message::Raft(body), timeout);
-                    self.calls.spawn(async move {
-                        let result = match response.await {
-                            Ok(bytes) => decode(&bytes).or(Err(RpcError::Malformed)),
-                            Err(_) => Err(RpcError::Disconnected),
-                        };
-                        RaftInput::Response { call, result }
-                    });
+                    self.send_request(call, address, body, timeout);
                 }
-                RaftOutput::SendResponse { to, body } => {
-                    if let Some(responder) = self.responders.remove(&to)
-                        && let Some(response) = self.stored.peer_response(to, body)?
-                    {
-                        responder.send(encode(&response)?);
-                    }
-                }
+                RaftOutput::SendResponse { to, body } => self.send_response(to, body)?,
 
                 RaftOutput::LoadSnapshot { snapshot } => {
                     tracing::info!("loading snapshot {snapshot}")
@@ -197,33 +206,71 @@ impl RaftNode {
                 _ => {}
             }
         }
+
+        self.warnings.check(self.now(), self.stored.raft(), self.is_controller);
         Ok(())
     }
 
-    /// Waits for one event, at most until `deadline`. Returns the event if it is a request for the
-    /// application, and otherwise passes it to Raft.
-    pub async fn wait(&mut self, deadline: Option<MonoTime>) -> Result<Option<(Bytes, Responder)>> {
+    fn send_request(
+        &mut self,
+        call: OutboundId,
+        address: String,
+        body: rpc::Request,
+        timeout: Duration,
+    ) {
+        let response = self.transport.clone().call(address.clone(), Message::Raft(body), timeout);
+        self.calls.spawn(async move {
+            let result = response.await.and_then(|bytes| decode(&bytes));
+            EndedCall { call, address, result }
+        });
+    }
+
+    fn send_response(&mut self, to: RequestId, body: rpc::Response) -> Result<()> {
+        let Some(responder) = self.responders.remove(&to) else { return Ok(()) };
+        match body {
+            // An operator has sent these requests, and receives the response as it is.
+            rpc::Response::DescribeQuorum(_) | rpc::Response::TransferLeader(_) => {
+                responder.send(encode(&body)?)
+            }
+            _ => {
+                if let Some(response) = self.stored.peer_response(to, body)? {
+                    responder.send(encode(&response)?);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for one event, at most until `deadline`, and passes it to Raft. If requests for the
+    /// application are waiting instead, returns them all. Handle them before you run Raft's
+    /// outputs, so that their records share one sync.
+    pub async fn wait(&mut self, deadline: Option<MonoTime>) -> Result<Vec<(Bytes, Responder)>> {
         let deadline = deadline.into_iter().chain(self.stored.raft().deadline()).min();
         let timeout = deadline.map_or(Duration::MAX, |deadline| deadline.since(self.now()));
 
+        let mut requests = Vec::new();
         let input = tokio::select! {
             // A timer would wait for its next millisecond.
             () = async {}, if timeout.is_zero() => RaftInput::Tick,
             () = tokio::time::sleep(timeout) => RaftInput::Tick,
-            Some(response) = self.calls.join_next() => response?,
-            Some((message, responder)) = self.requests.recv() => match message {
-                Message::Application(bytes) => return Ok(Some((bytes, responder))),
-                Message::Raft(body) => {
-                    self.last_request.0 += 1;
-                    self.responders.insert(self.last_request, responder);
-                    RaftInput::Request { from: self.last_request, body }
-                }
-            },
+            Some(ended) = self.calls.join_next() => {
+                let EndedCall { call, address, result } = ended?;
+                self.warnings.on_call_ended(address, result.as_ref().err());
+                RaftInput::Response { call, result: result.or(Err(RpcError::Disconnected)) }
+            }
+            Some((body, responder)) = self.raft_requests.recv() => {
+                self.last_request.0 += 1;
+                self.responders.insert(self.last_request, responder);
+                RaftInput::Request { from: self.last_request, body }
+            }
+            _ = self.application_requests.recv_many(&mut requests, QUEUE_CAPACITY) => {
+                return Ok(requests);
+            }
         };
 
         let now = self.now();
         self.stored.raft_mut().handle(now, input);
-        Ok(None)
+        Ok(Vec::new())
     }
 
     /// Sends a request to the application on the leader. It fails if no leader is known.

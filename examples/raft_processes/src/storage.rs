@@ -95,6 +95,7 @@ impl RaftStorage for RedbStorage {
 
     fn sync(&mut self) -> Result<()> {
         self.transaction.take().context("an earlier commit has failed")?.commit()?;
+        tracing::debug!("synced");
         self.transaction = Some(self.database.begin_write()?);
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow};
 use bytes::Bytes;
 use futures_util::{SinkExt, TryStreamExt};
 use parking_lot::Mutex;
@@ -37,15 +37,32 @@ struct Envelope {
     message: Message,
 }
 
+/// The content of a response's frame: the response, or the reason for a refusal.
+type Outcome = Result<Bytes, String>;
+
 /// Dropping it closes the connection, so that the caller tries again.
-pub struct Responder(oneshot::Sender<Bytes>);
+pub struct Responder(oneshot::Sender<Outcome>);
 
 impl Responder {
     /// Responds to the request.
     pub fn send(self, response: Bytes) {
         // A caller that is gone needs no response.
-        let _ = self.0.send(response);
+        let _ = self.0.send(Ok(response));
     }
+
+    /// Makes the call fail with this reason.
+    pub fn refuse(self, reason: impl ToString) {
+        let _ = self.0.send(Err(reason.to_string()));
+    }
+}
+
+/// Where received requests wait. Raft has its own queue, so that it never waits behind clients.
+#[derive(Clone)]
+pub struct Queues {
+    /// The requests of other nodes' Rafts.
+    pub raft: mpsc::Sender<(rpc::Request, Responder)>,
+    /// The requests for the application.
+    pub application: mpsc::Sender<(Bytes, Responder)>,
 }
 
 type Connection = Framed<TcpStream, LengthDelimitedCodec>;
@@ -79,17 +96,17 @@ impl Transport {
 
             // After a timeout the connection is dropped instead, so no caller gets a late response.
             self.idle.lock().entry(address).or_default().push(connection);
-            Ok(response.into())
+            decode::<Outcome>(&response)?.map_err(|reason| anyhow!("refused: {reason:.500}"))
         };
-        tokio::time::timeout(timeout, exchange).await?
+        tokio::time::timeout(timeout, exchange).await.context("no response in time")?
     }
 
     /// Accepts connections forever, and passes on their requests.
-    pub async fn listen(self, listener: TcpListener, requests: mpsc::Sender<(Message, Responder)>) {
+    pub async fn listen(self, listener: TcpListener, queues: Queues) {
         loop {
             match listener.accept().await {
                 Ok((stream, peer)) => {
-                    let served = self.clone().serve(stream, requests.clone());
+                    let served = self.clone().serve(stream, queues.clone());
                     tokio::spawn(async move {
                         served.await.inspect_err(|error| tracing::info!("closing {peer}: {error}"))
                     });
@@ -102,21 +119,28 @@ impl Transport {
         }
     }
 
-    async fn serve(
-        self,
-        stream: TcpStream,
-        requests: mpsc::Sender<(Message, Responder)>,
-    ) -> Result<()> {
+    async fn serve(self, stream: TcpStream, queues: Queues) -> Result<()> {
         let mut connection = framed(stream)?;
         while let Some(frame) = connection.try_next().await? {
-            // Another cluster uses the same node ids, epochs and offsets for other records.
-            let Envelope { cluster_id, message } = decode(&frame)?;
-            ensure!(cluster_id == self.cluster_id, "the peer is in the cluster {cluster_id:.40}");
+            let (sender, outcome) = oneshot::channel();
+            let responder = Responder(sender);
 
-            let (responder, response) = oneshot::channel();
-            requests.send((message, Responder(responder))).await?;
-            let Ok(response) = response.await else { break };
-            connection.send(response).await?;
+            match decode(&frame) {
+                // Another cluster uses the same node ids, epochs and offsets for other records.
+                Ok(Envelope { cluster_id, .. }) if cluster_id != self.cluster_id => {
+                    responder.refuse(format!("it belongs to the cluster {}", self.cluster_id))
+                }
+                Ok(Envelope { message: Message::Raft(request), .. }) => {
+                    queues.raft.send((request, responder)).await?
+                }
+                Ok(Envelope { message: Message::Application(request), .. }) => {
+                    queues.application.send((request, responder)).await?
+                }
+                Err(error) => responder.refuse(format!("it cannot decode the request: {error}")),
+            }
+
+            let Ok(outcome) = outcome.await else { break };
+            connection.send(encode(&outcome)?).await?;
         }
         Ok(())
     }

@@ -24,6 +24,7 @@ use quorate_raft::CommittedData;
 use quorate_types::{BrokerEpoch, IncarnationId, LeaderEpoch, NodeId, Offset, TopicId};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
+use tokio::time::MissedTickBehavior;
 
 use crate::encoding::{decode, encode};
 use crate::raft_node::{RECORDS_PER_SNAPSHOT, RaftNode, RunArgs, new_rng};
@@ -35,19 +36,23 @@ const INTERVAL: Duration = Duration::from_millis(300);
 /// What a standby or a client sends to a broker.
 #[derive(Serialize, Deserialize)]
 pub enum AgentRequest {
-    /// From a standby to its primary. Only such a report brings the standby back into the ISR.
-    CaughtUp {
-        /// The database.
-        topic: TopicId,
-        /// The epoch of the primary that the standby follows.
-        leader_epoch: LeaderEpoch,
-        /// The broker of the standby.
-        standby: NodeId,
-        /// The registration of that broker.
-        epoch: BrokerEpoch,
-    },
+    /// From a standby to a primary. Only such reports bring the standby back into the ISRs.
+    CaughtUp(Vec<CaughtUp>),
     /// From a client. The response is a [`Routes`].
     Routes,
+}
+
+/// A standby has all data of its primary.
+#[derive(Serialize, Deserialize)]
+pub struct CaughtUp {
+    /// The database.
+    topic: TopicId,
+    /// The epoch of the primary that the standby follows.
+    leader_epoch: LeaderEpoch,
+    /// The broker of the standby.
+    standby: NodeId,
+    /// The registration of that broker.
+    epoch: BrokerEpoch,
 }
 
 /// The primary and the number of in-sync replicas of each database.
@@ -78,7 +83,10 @@ pub async fn run(args: &RunArgs, max_level: i16, priority: u32) -> Result<()> {
     let mut agent =
         Agent { node, loader, broker, replicas: Replicas::default(), calls: JoinSet::new() };
 
+    // After a pause, the missed checks must not all send their reports at once.
     let mut checks = tokio::time::interval(INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     let mut input = BrokerInput::Start;
     loop {
         agent.follow_log()?;
@@ -94,11 +102,11 @@ pub async fn run(args: &RunArgs, max_level: i16, priority: u32) -> Result<()> {
                 // controller could elect this replica as a complete one.
                 BrokerInput::WantFence(args.node.directory.join("sick").exists())
             }
-            request = agent.node.wait(agent.broker.deadline()) => {
-                if let Some((bytes, responder)) = request? {
+            requests = agent.node.wait(agent.broker.deadline()) => {
+                for (bytes, responder) in requests? {
                     match agent.handle_request(&bytes) {
                         Ok(response) => responder.send(response),
-                        Err(error) => tracing::info!("a request has failed: {error}"),
+                        Err(error) => responder.refuse(error),
                     }
                 }
                 BrokerInput::Tick
@@ -159,12 +167,19 @@ impl Agent {
                         let response =
                             call.await.and_then(|bytes| Ok(Response::decode_with_key(&bytes)?.0));
                         let response =
-                            response.inspect_err(|error| tracing::info!("{id:?}: {error}"));
+                            response.inspect_err(|error| tracing::debug!("{id:?}: {error}"));
                         BrokerInput::Response { id, response: response.ok() }
                     });
                 }
                 BrokerOutput::Lifecycle(LifecycleOutput::Stopped(reason)) => {
                     bail!("the broker has stopped: {reason:?}")
+                }
+                BrokerOutput::Lifecycle(LifecycleOutput::RegistrationRejected(code)) => {
+                    let details = format!(
+                        "{code:?}. After a crash, this ends when the old session expires. Otherwise \
+                         check --id, and see the log of the active controller"
+                    );
+                    self.node.warnings.warn(self.node.now(), "registration rejected", &details);
                 }
                 BrokerOutput::Lifecycle(event) => tracing::info!("{event:?}"),
                 BrokerOutput::Warning(warning) => tracing::warn!("{warning}"),
@@ -175,19 +190,25 @@ impl Agent {
 
     /// A real standby reports only when it has all of its primary's data.
     fn report_to_primaries(&self) -> Result<()> {
+        let mut reports: BTreeMap<String, Vec<CaughtUp>> = BTreeMap::new();
         for replica in self.replicas.0.values() {
             if let ReplicaRole::Follower(primary) = &replica.role
                 && let Some(address) = primary.address.clone()
             {
-                let report = encode(&AgentRequest::CaughtUp {
+                reports.entry(address).or_default().push(CaughtUp {
                     topic: replica.partition.topic,
                     leader_epoch: replica.leader_epoch,
                     standby: primary.follower,
                     epoch: primary.follower_epoch,
-                })?;
-                let transport = self.node.transport.clone();
-                tokio::spawn(transport.call(address, Message::Application(report), INTERVAL));
+                });
             }
+        }
+
+        // Each concurrent call needs a connection. So there is one call for each broker, however
+        // many databases it leads, and the call ends before the next reports are due.
+        for (address, reports) in reports {
+            let message = Message::Application(encode(&AgentRequest::CaughtUp(reports))?);
+            tokio::spawn(self.node.transport.clone().call(address, message, INTERVAL));
         }
         Ok(())
     }
@@ -195,20 +216,20 @@ impl Agent {
     fn handle_request(&self, bytes: &[u8]) -> Result<Bytes> {
         match decode(bytes)? {
             AgentRequest::Routes => encode(&routes(self.broker.metadata_cache().image())),
-            AgentRequest::CaughtUp { topic, leader_epoch, standby, epoch } => {
-                if let Some(replica) = self.replicas.0.get(&PartitionId::new(topic, 0))
-                    && let ReplicaRole::Leader(isr) = &replica.role
-                {
-                    isr.on_follower_caught_up(
-                        self.node.now(),
-                        standby,
-                        epoch,
-                        leader_epoch,
-                        Offset::ZERO,
-                    )?;
-                }
+            AgentRequest::CaughtUp(reports) => {
+                reports.into_iter().for_each(|report| self.on_caught_up(report));
                 Ok(Bytes::new())
             }
+        }
+    }
+
+    fn on_caught_up(&self, CaughtUp { topic, leader_epoch, standby, epoch }: CaughtUp) {
+        if let Some(replica) = self.replicas.0.get(&PartitionId::new(topic, 0))
+            && let ReplicaRole::Leader(isr) = &replica.role
+        {
+            // This fails while one of the two has old metadata. A later report succeeds.
+            let now = self.node.now();
+            let _ = isr.on_follower_caught_up(now, standby, epoch, leader_epoch, Offset::ZERO);
         }
     }
 }

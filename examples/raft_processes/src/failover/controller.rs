@@ -47,14 +47,15 @@ pub async fn run(args: &RunArgs, config: ControllerConfig) -> Result<()> {
             execute(&node, output)?;
         }
 
-        if let Some((bytes, responder)) = node.wait(controller.deadline()).await? {
+        // All waiting requests are submitted before the next round, so that they share one sync.
+        for (bytes, responder) in node.wait(controller.deadline()).await? {
             match Request::decode_with_key(&bytes) {
                 Ok((request, version)) => {
                     let command =
                         ControllerCommand::new(request, node.now()).with_api_version(version);
                     controller.submit(command, Caller { responder, version });
                 }
-                Err(error) => tracing::info!("a malformed request: {error}"),
+                Err(error) => responder.refuse(error),
             }
         }
     }
@@ -74,10 +75,11 @@ fn new_controller(cluster_id: &str, config: ControllerConfig) -> Result<RaftCont
 
 fn execute(node: &RaftNode, output: RaftControllerOutput<Caller>) -> Result<()> {
     match output {
-        RaftControllerOutput::Response { reply_to, response } => {
-            match response.map(|response| response.encode_with_key(reply_to.version)) {
-                Some(Ok(bytes)) => reply_to.responder.send(bytes.into()),
-                other => tracing::warn!("a request has no response: {other:?}"),
+        RaftControllerOutput::Response { reply_to: Caller { responder, version }, response } => {
+            match response.map(|response| response.encode_with_key(version)) {
+                Some(Ok(bytes)) => responder.send(bytes.into()),
+                Some(Err(error)) => responder.refuse(error),
+                None => responder.refuse("a controller does not handle this API"),
             }
         }
         RaftControllerOutput::SendToLeader { request, .. } => {

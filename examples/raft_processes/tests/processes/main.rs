@@ -1,6 +1,9 @@
 //! Runs both programs in real processes, and kills, freezes and rolls back their nodes.
 #![cfg(unix)]
 
+mod in_process;
+mod mistakes;
+
 use std::fs;
 use std::process::Command;
 
@@ -172,6 +175,25 @@ async fn slow_the_first_voter_returns_with_a_replaced_disk_only_after_formatting
     test.cluster.processes.kill(2);
     test.create(3).await?;
     test.kill_and_restart_all().await
+}
+
+#[tokio::test]
+#[cfg(target_os = "linux")]
+#[ignore = "slow, so CI runs it"]
+async fn slow_the_open_files_of_a_broker_do_not_grow_with_its_partitions() -> Result<()> {
+    let mut test = Test::start().await?;
+    test.create(385).await?;
+
+    // The standby returns to all ISRs through its reports.
+    test.restart_broker(12).await?;
+    test.cluster.wait_for_primary("db-399", 11, 3).await?;
+
+    for id in BROKERS {
+        let process = test.cluster.processes.running[&id].0.id();
+        let files = fs::read_dir(format!("/proc/{process}/fd"))?.count();
+        assert!(files < 50, "broker {id} has {files} open files");
+    }
+    Ok(())
 }
 
 #[tokio::test]

@@ -41,26 +41,42 @@ pub async fn run(args: &RunArgs) -> Result<()> {
             state.pending.clear();
         }
 
-        if let Some((bytes, responder)) = node.wait(None).await? {
+        let mut inserts = Vec::new();
+        for (bytes, responder) in node.wait(None).await? {
             match decode(&bytes) {
-                Ok(Request::Insert(number)) => state.insert(&mut node, number, responder),
+                Ok(Request::Insert(number)) => inserts.push((number, responder)),
                 Ok(Request::List) => responder.send(encode(&state.numbers)?),
-                Err(error) => tracing::info!("a malformed request: {error}"),
+                Err(error) => responder.refuse(error),
             }
         }
+        state.insert(&mut node, inserts);
     }
 }
 
 impl Numbers {
-    fn insert(&mut self, node: &mut RaftNode, number: u64, responder: Responder) {
+    /// Appends one batch for each number. They share one sync.
+    fn insert(&mut self, node: &mut RaftNode, inserts: Vec<(u64, Responder)>) {
+        if inserts.is_empty() {
+            return;
+        }
+
         let now = node.now();
         let raft = node.stored.raft_mut();
-        let payload = Bytes::copy_from_slice(&number.to_be_bytes());
-        let batch = RaftBatch::data(raft.log_end(), 1, raft.epoch(), payload);
+        let epoch = raft.epoch();
+        let base = raft.log_end();
 
-        // Any node but the leader drops the responder, which makes the client try the next node.
-        if raft.append(now, batch.epoch, batch.base, vec![batch]).is_ok() {
-            self.pending.insert(raft.end_offset_and_epoch(), responder);
+        let mut batches = Vec::new();
+        let mut responders = Vec::new();
+        for (index, (number, responder)) in (0..).zip(inserts) {
+            let payload = Bytes::copy_from_slice(&number.to_be_bytes());
+            let batch = RaftBatch::data(base + index, 1, epoch, payload);
+            responders.push((OffsetAndEpoch { offset: batch.end, epoch }, responder));
+            batches.push(batch);
+        }
+
+        // Any node but the leader drops the responders, which makes the clients try the next node.
+        if raft.append(now, epoch, base, batches).is_ok() {
+            self.pending.extend(responders);
         }
     }
 
