@@ -5,7 +5,11 @@
 //! fails. Use this crate if you need a replicated log and want to provide the network, the disk and
 //! the clock yourself. For a complete replicated service, use `quorate-service`.
 //!
-//! [`Raft`] is the state machine of one node. It supports elections with pre-vote (KIP-996) and
+//! Start with [`StoredRaft`], which is one node on a [`RaftStorage`] of your choice. It does
+//! everything that concerns the disk, so you only send its messages and tell it the time. Its
+//! documentation has an example, and the guide `docs/raft.md` has a whole program with four nodes.
+//!
+//! Inside is [`Raft`], the state machine itself. It supports elections with pre-vote (KIP-996) and
 //! check-quorum, replication by Fetch with long polls, truncation, observers, snapshots (KIP-630)
 //! and voter changes (KIP-853). Its peers can be controllers and brokers of Kafka 4.0 to 4.4.
 //!
@@ -49,8 +53,9 @@
 //! | reads | `linearizable_reads.rs` |
 //!
 //! # How to drive it
-//! The *driver* is your code that performs the I/O. It has the following duties. If you implement
-//! [`RaftStorage`], then [`StoredRaft`] performs those that concern the disk: 2, 3, 7, 8 and 9.
+//! The *driver* is your code that performs the I/O. It has the following duties.
+//! [`StoredRaft`] performs those that concern the disk: 2, 3, 7, 8 and 9. Use [`Raft`] alone, with
+//! all these duties, only if your disk operations must not block the thread that runs Raft.
 //!
 #![doc = include_str!("driver_duties.md")]
 //!
@@ -127,103 +132,11 @@
 //!
 //! # Cargo features
 //! - `serde` implements `Serialize` and `Deserialize` for what a driver sends and stores: the
-//!   messages in [`rpc`], [`RaftBatch`], [`ElectionState`] and [`DiskReplacement`].
+//!   messages in [`rpc`], [`RaftBatch`], [`ElectionState`] and [`DiskReplacement`]. Use a format
+//!   with field names, such as CBOR. The fields that a later release adds are then safe to omit and
+//!   to ignore.
 //! - `conformance` adds the test suite for a [`RaftStorage`].
-//! - `test-util` adds `InMemoryCluster`, which drives a quorum in memory to test a state machine.
-//!
-//! # Example
-//! Three nodes in memory elect a leader and commit ten records:
-//!
-//! ```
-//! use std::collections::{BTreeMap, VecDeque};
-//! use quorate_raft::{
-//!     RaftBatch, Config, Destination, DiskOp, RaftInput, RaftOutput, PersistentState, Raft,
-//!     RequestId, Role,
-//! };
-//! use quorate_types::{MonoTime, NodeId, Offset, ReplicaKey, Rng, VoterSet};
-//!
-//! let voters = Some(VoterSet::of_ids([1, 2, 3]));
-//! let state = PersistentState { static_voters: voters, ..PersistentState::default() };
-//! let mut nodes: BTreeMap<NodeId, Raft<&str>> = BTreeMap::new();
-//! for id in [1, 2, 3] {
-//!     let config = Config::new(ReplicaKey::new(NodeId(id), None));
-//!     let raft = Raft::new(config, state.clone(), Rng::new(id as u64), MonoTime::ZERO)?;
-//!     nodes.insert(NodeId(id), raft);
-//! }
-//!
-//! // The content of the disks: here all nodes share the leader's log.
-//! let mut log: Vec<RaftBatch<&str>> = Vec::new();
-//! let mut callers = BTreeMap::new();
-//! let mut now = MonoTime::ZERO;
-//! let mut appended = false;
-//! let mut committed = BTreeMap::new();
-//! while committed.values().filter(|end| **end == Offset(11)).count() < 3 {
-//!     // The driver executes the outputs of all nodes. Without any it advances the time.
-//!     let mut inputs: VecDeque<(NodeId, RaftInput<&str>)> = VecDeque::new();
-//!     for (id, raft) in &mut nodes {
-//!         while let Some(output) = raft.poll() {
-//!             match output {
-//!                 RaftOutput::Disk { seq, op } => {
-//!                     match op {
-//!                         DiskOp::AppendControl { base, epoch, records } => {
-//!                             log.push(RaftBatch::control(base, epoch, records, ""));
-//!                         }
-//!                         DiskOp::Append(batches) if raft.role() == Role::Leader => {
-//!                             log.extend(batches);
-//!                         }
-//!                         _ => {}
-//!                     }
-//!                     inputs.push_back((*id, RaftInput::Durable { upto: seq }));
-//!                 }
-//!                 RaftOutput::SendRequest {
-//!                     call, to: Destination::Node { id: to, .. }, body, ..
-//!                 } => {
-//!                     let from = RequestId(callers.len() as u64);
-//!                     callers.insert(from, (*id, call));
-//!                     inputs.push_back((to, RaftInput::Request { from, body }));
-//!                 }
-//!                 RaftOutput::SendResponse { to, body } => {
-//!                     let (caller, call) = callers[&to];
-//!                     let read_log = |range: std::ops::Range<Offset>| {
-//!                         log.iter()
-//!                             .filter(move |batch| range.contains(&batch.base))
-//!                             .map(|batch| (batch.payload.len() as u64, batch.clone()))
-//!                     };
-//!                     let response = body.into_peer_response(read_log, |_| (0, "")).unwrap();
-//!                     let input = RaftInput::Response { call, result: Ok(response) };
-//!                     inputs.push_back((caller, input));
-//!                 }
-//!                 RaftOutput::HighWatermark(end) => {
-//!                     committed.insert(*id, end);
-//!                 }
-//!                 _ => {}
-//!             }
-//!         }
-//!     }
-//!
-//!     for raft in nodes.values_mut() {
-//!         if raft.role() == Role::Leader && !appended {
-//!             appended = true;
-//!             let epoch = raft.epoch();
-//!             let base = raft.log_end();
-//!             let batch = RaftBatch::data(base, 10, epoch, "ten records");
-//!             raft.append(now, epoch, base, vec![batch])?;
-//!         }
-//!     }
-//!
-//!     if inputs.is_empty() {
-//!         now = nodes.values().filter_map(Raft::deadline).min().unwrap_or(now).max(now);
-//!         inputs.extend(nodes.keys().map(|id| (*id, RaftInput::Tick)));
-//!     }
-//!     for (id, input) in inputs {
-//!         if let Some(raft) = nodes.get_mut(&id) {
-//!             raft.handle(now, input);
-//!         }
-//!     }
-//! }
-//! assert_eq!(nodes.values().filter(|raft| raft.role() == Role::Leader).count(), 1);
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
+//! - `test-util` adds `InMemoryCluster`, which runs a quorum of `StoredRaft`s in memory for tests.
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -9,7 +9,7 @@
 //!
 //! | Crate | Its job | Start with |
 //! |---|---|---|
-//! | [`raft`] | replicates a log, and tracks what is committed | [`raft::Raft`] |
+//! | [`raft`] | replicates a log, and tracks what is committed | [`raft::StoredRaft`] |
 //! | [`controller`] | detects dead brokers, places replicas, elects leaders | [`controller::QuorumController`] |
 //! | [`metadata`] | turns the log into immutable images and deltas | [`metadata::Loader`] |
 //! | [`broker`] | registers a node, sends heartbeats, shuts down gracefully | [`broker::Broker`] |
@@ -19,8 +19,8 @@
 //!
 //! | To … | start with |
 //! |---|---|
-//! | compose a controller on your own transport or log | [`controller`], [`engine::RaftEngine`] |
 //! | run controllers in your process | [`ControllerSpec`] |
+//! | run a controller on your own transport and storage | [`controller::RaftController`], [`raft::StoredRaft`] |
 //! | add your own request types and replicated tables to the controllers | [`controller::manager`], [`ManagerClient`] |
 //! | run a Kafka broker with your own replicated storage | [`BrokerSpec`] |
 //! | follow the metadata of a running cluster | [`ObserverSpec`] |
