@@ -13,6 +13,7 @@
 //! gets a shard if it is the only one in that shard's pool.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::fmt;
 
 use quorate_metadata::MetadataImage;
@@ -166,6 +167,17 @@ enum Exclusion {
     Silent,
 }
 
+impl Exclusion {
+    fn description(self) -> &'static str {
+        match self {
+            Exclusion::Fenced => "is fenced",
+            Exclusion::Leaving => "stops",
+            Exclusion::Drained => "is marked for a drain",
+            Exclusion::Silent => "sends no heartbeats",
+        }
+    }
+}
+
 /// The workers that can receive shards now. The workers that violate the fewest placement rules
 /// come first. They are ordered by failures, then with demoted workers last, then by
 /// [`WorkerRank`].
@@ -179,6 +191,8 @@ pub struct OwnerCandidates {
     is_waiting_after_recovery: bool,
     /// The last topic, and the number of its rules that each worker violates.
     violations: Option<(String, Vec<u32>)>,
+    /// How often an explanation has asked the placer about an excluded worker.
+    check_count: Cell<usize>,
 }
 
 impl OwnerCandidates {
@@ -396,6 +410,16 @@ impl OwnerCandidates {
         (0..self.len()).any(|at| !self.has_room(at))
     }
 
+    /// The number of the placer's checks for explanations, since the last call.
+    pub(super) fn take_check_count(&self) -> usize {
+        self.check_count.take()
+    }
+
+    /// The number of all workers, including the excluded ones.
+    pub(super) fn total_len(&self) -> usize {
+        self.workers.len() + self.excluded.len()
+    }
+
     pub(super) fn len(&self) -> usize {
         self.workers.len()
     }
@@ -490,26 +514,32 @@ impl OwnerCandidates {
             };
         }
 
-        let meets_rules = |worker| shard.is_none_or(|shard| count_violations(shard, worker) == 0);
-        let excluded =
-            Vec::from_iter(self.excluded.iter().filter(|(worker, _)| meets_rules(worker)));
-
         let mut reason = match refusal {
             Some(refusal) => refusal,
             None if self.workers.is_empty() => "no worker is available".to_owned(),
             None => "no other worker may own it".to_owned(),
         };
-        for (worker, exclusion) in excluded.iter().take(MAX_NAMED_WORKERS) {
-            let state = match exclusion {
-                Exclusion::Fenced => "is fenced",
-                Exclusion::Leaving => "stops",
-                Exclusion::Drained => "is marked for a drain",
-                Exclusion::Silent => "sends no heartbeats",
-            };
-            reason += &format!("; worker {} {state}", worker.id);
-        }
 
-        let is_temporary = excluded.iter().any(|(_, exclusion)| *exclusion == Exclusion::Silent);
+        let mut named_count = 0;
+        let mut is_temporary = false;
+        for (worker, exclusion) in &self.excluded {
+            // Hundreds of workers can be excluded at once, and thousands of shards then need an
+            // explanation. So the placer is asked only about a worker that would change the result.
+            let is_silent = *exclusion == Exclusion::Silent;
+            if named_count == MAX_NAMED_WORKERS && (is_temporary || !is_silent) {
+                continue;
+            }
+            self.check_count.set(self.check_count.get() + 1);
+            if shard.is_some_and(|shard| count_violations(shard, worker) > 0) {
+                continue;
+            }
+
+            is_temporary |= is_silent;
+            if named_count < MAX_NAMED_WORKERS {
+                named_count += 1;
+                reason += &format!("; worker {} {}", worker.id, exclusion.description());
+            }
+        }
         NoOwner { reason, is_temporary, lacks_capacity: false }
     }
 }

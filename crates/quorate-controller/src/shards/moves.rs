@@ -10,7 +10,7 @@ use quorate_types::{ErrorCode, NodeId, TopicId, catch_panic};
 use super::assignment::{Assignments, Turn};
 use super::crashes::{other_workers, record_crash, record_session_loss};
 use super::failures::{current_failure, end_quarantine, keeps_failing};
-use super::placement::current_candidates;
+use super::placement::{WORKERS_PER_BUDGET_UNIT, current_candidates};
 use super::{ShardControlManager, ShardEvent, phase_of, push_shard_event, shard_event_record};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError};
@@ -162,19 +162,29 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             self.assign_shard(proposal, pass, id)?;
         }
 
-        for_each_selected(proposal, Selection::ReplicaOn(worker), from, |proposal, id, shard| {
-            let phase = ShardPhase::of(shard);
-            if phase.target() == Some(worker) {
-                let now = proposal.now();
-                if phase.serving_owner().is_some() {
-                    proposal.managers_mut().shards.shard_mut(id).on_target_lost(now);
+        let next = for_each_selected(
+            proposal,
+            Selection::ReplicaOn(worker),
+            from,
+            |proposal, id, shard| {
+                let phase = ShardPhase::of(shard);
+                if phase.target() == Some(worker) {
+                    let now = proposal.now();
+                    if phase.serving_owner().is_some() {
+                        proposal.managers_mut().shards.shard_mut(id).on_target_lost(now);
+                    }
+                    return push_shard_event(proposal, id, phase, ShardEvent::TargetDropped);
                 }
-                return push_shard_event(proposal, id, phase, ShardEvent::TargetDropped);
-            }
 
-            record_crash(proposal, id, worker, others)?;
-            self.pass_shard_on(proposal, &mut candidates, id, phase)
-        })
+                record_crash(proposal, id, worker, others)?;
+                self.pass_shard_on(proposal, &mut candidates, id, phase)
+            },
+        )?;
+
+        // Listing the candidates costs time too, and one step can fence many workers. That time
+        // counts last, so that each step takes at least one shard.
+        proposal.spend_budget(candidates.total_len() / WORKERS_PER_BUDGET_UNIT);
+        Ok(next)
     }
 }
 

@@ -16,7 +16,7 @@ use crate::partitions::topic_to_place::TopicToPlace;
 use crate::records::NewPartition;
 
 /// A choice among this many workers takes about as long as a record.
-const WORKERS_PER_BUDGET_UNIT: usize = 8;
+pub(super) const WORKERS_PER_BUDGET_UNIT: usize = 8;
 
 /// The workers that can get shards in the state of the proposal.
 pub(super) fn current_candidates<C: ControllerContext>(
@@ -115,18 +115,18 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         id: PartitionId,
         choose: impl FnOnce(&mut OwnerCandidates, &mut Rng, ShardToPlace<'_>) -> T,
     ) -> T {
-        proposal.spend_budget(candidates.len() / WORKERS_PER_BUDGET_UNIT);
         let shard = proposal.managers().shards.shards.get(&id);
         let failed_on = shard.map(|shard| shard.failed_on().to_vec()).unwrap_or_default();
 
         let (rng, state) = proposal.rng_and_state();
         let topic = TopicToPlace::existing(self.controller, state, id.topic);
         let placer = self.controller.placer();
-        choose(
-            candidates,
-            rng,
-            ShardToPlace { placer, topic: &topic, index: id.index, failed_on: &failed_on },
-        )
+        let shard = ShardToPlace { placer, topic: &topic, index: id.index, failed_on: &failed_on };
+        let result = choose(candidates, rng, shard);
+
+        let work = candidates.len() + candidates.take_check_count();
+        proposal.spend_budget(work / WORKERS_PER_BUDGET_UNIT);
+        result
     }
 
     /// One of the best workers for a shard.

@@ -155,6 +155,15 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         id: PartitionId,
         phase: ShardPhase,
     ) -> Result<(), EarlyReturn> {
+        if candidates.is_empty() {
+            return push_shard_event(
+                proposal,
+                id,
+                phase,
+                ShardEvent::GrantEnded { successor: None },
+            );
+        }
+
         let is_suspect = current_failure(proposal, id).1.is_suspect();
         let mut successor = phase.target().filter(|target| {
             !is_suspect

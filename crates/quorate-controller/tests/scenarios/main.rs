@@ -37,6 +37,7 @@ mod recorded_logs;
 mod scripted_workers;
 mod shards;
 mod shutdown;
+mod silent_workers;
 mod stored_values;
 mod tokens;
 mod topics;
