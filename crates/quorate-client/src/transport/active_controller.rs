@@ -27,7 +27,7 @@ use tokio::time::{Instant, timeout};
 use super::box_future::BoxFuture;
 use super::client::ClientInner;
 use super::connection::connect_timeout_error;
-use super::probe::{PROBE_INTERVAL, PROBE_TIMEOUT, unless_frozen};
+use super::probe::{PROBE_INTERVAL, PROBE_TIMEOUT};
 use super::retry_budget::{FailedAttempt, LATE_AFTER, RetryBudget};
 use super::server_search::ServerSearch;
 use super::{ClientError, Connection};
@@ -210,7 +210,8 @@ impl ClientInner {
             }
         }
 
-        let opened = unless_frozen(address, &self.config, None, self.connect_to(address)).await;
+        let opening = self.connect_to(address);
+        let opened = self.probes.unless_frozen(address, &self.config, None, opening).await;
         opened.unwrap_or_else(|| Err(connect_timeout_error(address, PROBE_TIMEOUT)))
     }
 
@@ -221,7 +222,9 @@ impl ClientInner {
     ) -> Result<Response, ClientError> {
         let exchange = async {
             let sending = server.send_any(request, self.config.request_timeout);
-            match unless_frozen(server.server(), &self.config, Some(server.progress()), sending)
+            match self
+                .probes
+                .unless_frozen(server.server(), &self.config, Some(server), sending)
                 .await
             {
                 Some(result) => result.map(|(_version, response)| response),

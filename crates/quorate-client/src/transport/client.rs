@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::active_controller::KnownControllers;
 use super::box_future::BoxFuture;
 use super::connection::{connect_timeout_error, wait_for_address};
+use super::probe::Probes;
 use super::progress::timeout_unless_postponed;
 use super::retry_budget::RetryBudget;
 use super::server_search::{FailedServers, ServerSearch};
@@ -73,6 +74,7 @@ pub(super) struct ClientInner {
     connections: Mutex<BTreeMap<Address, Arc<OnceCell<Arc<Connection>>>>>,
     pub(super) failed_servers: Mutex<FailedServers>,
     pub(super) controllers: Mutex<KnownControllers>,
+    pub(super) probes: Probes,
 }
 
 impl Client {
@@ -126,6 +128,7 @@ impl Client {
                 connections: Mutex::default(),
                 failed_servers: Mutex::default(),
                 controllers: Mutex::default(),
+                probes: Probes::default(),
             }),
         })
     }
