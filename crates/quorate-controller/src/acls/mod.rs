@@ -25,13 +25,17 @@ use quorate_protocol::messages::{
 use quorate_protocol::records::{RemoveAccessControlEntryRecord, VersionedRecord};
 use quorate_types::ErrorCode;
 
-use self::acl_filter::AclFilter;
+use self::acl_filter::{AclFilter, FilterIndex};
 use crate::ApiError;
 use crate::quorum_controller::Proposal;
 use crate::records::version_0_record;
 
 /// The most ACLs that one request may delete.
 const MAX_DELETED_ACLS: usize = 10_000;
+
+/// The most ACLs that the response may list. Each filter lists all that it matches, so overlapping
+/// filters could otherwise make the response larger than the controller's memory.
+const MAX_LISTED_ACLS: usize = 10 * MAX_DELETED_ACLS;
 
 /// Handles CreateAcls.
 pub(crate) fn create_acls(
@@ -59,31 +63,13 @@ pub(crate) fn delete_acls(
     proposal: &mut Proposal<'_>,
     request: &DeleteAclsRequest,
 ) -> Result<DeleteAclsResponse, EarlyReturn> {
-    let acls = proposal.state().acls();
-    let mut deleted_ids = BTreeSet::new();
-    let mut filter_results = Vec::with_capacity(request.filters.len());
-    for filter in &request.filters {
-        let filter = AclFilter::from(filter);
-        if let Err(error) = filter.validate_filter() {
-            filter_results.push(delete_acls_error_result(&error));
-            continue;
+    let (filter_results, deleted_ids) = match find_deletions(proposal.state().acls(), request) {
+        Ok(found) => found,
+        Err(error) => {
+            let filter_results = vec![delete_acls_error_result(&error); request.filters.len()];
+            return Ok(DeleteAclsResponse { filter_results, ..Default::default() });
         }
-
-        let mut matching_acls = Vec::new();
-        for (id, acl) in filter.matching_acls(acls) {
-            deleted_ids.insert(id);
-            if deleted_ids.len() > MAX_DELETED_ACLS {
-                let message = format!(
-                    "Cannot remove more than {MAX_DELETED_ACLS} acls in a single delete operation."
-                );
-                let error = ApiError::new(ErrorCode::InvalidRequest, message);
-                let filter_results = vec![delete_acls_error_result(&error); request.filters.len()];
-                return Ok(DeleteAclsResponse { filter_results, ..Default::default() });
-            }
-            matching_acls.push(acl_to_wire(acl));
-        }
-        filter_results.push(DeleteAclsFilterResult { matching_acls, ..Default::default() });
-    }
+    };
 
     // The records come last, so every filter sees the same ACLs and lists all that it matches.
     for id in deleted_ids {
@@ -92,11 +78,62 @@ pub(crate) fn delete_acls(
     Ok(DeleteAclsResponse { filter_results, ..Default::default() })
 }
 
+/// The result of each filter, and all ACLs that match. An error fails the whole request.
+fn find_deletions(
+    acls: &Acls,
+    request: &DeleteAclsRequest,
+) -> Result<(Vec<DeleteAclsFilterResult>, BTreeSet<AclId>), ApiError> {
+    let mut results = Vec::with_capacity(request.filters.len());
+    let mut valid_filters = Vec::new();
+    for (position, filter) in request.filters.iter().map(AclFilter::from).enumerate() {
+        match filter.validate_filter() {
+            Ok(()) => {
+                valid_filters.push((position, filter));
+                results.push(DeleteAclsFilterResult::default());
+            }
+            Err(error) => results.push(delete_acls_error_result(&error)),
+        }
+    }
+
+    let index = FilterIndex::new(acls, valid_filters)?;
+    let mut deleted_ids = BTreeSet::new();
+    for (listed_count, (id, acl, position)) in (1..).zip(index.matches()) {
+        deleted_ids.insert(id);
+        check_deletion_size(deleted_ids.len(), listed_count)?;
+        results[position].matching_acls.push(acl_to_wire(acl));
+    }
+    Ok((results, deleted_ids))
+}
+
+fn check_deletion_size(deleted_count: usize, listed_count: usize) -> Result<(), ApiError> {
+    let message = if deleted_count > MAX_DELETED_ACLS {
+        format!("Cannot remove more than {MAX_DELETED_ACLS} acls in a single delete operation.")
+    } else if listed_count > MAX_LISTED_ACLS {
+        format!(
+            "The filters overlap so much that the response would list more than {MAX_LISTED_ACLS} \
+             acls; remove the repeated filters."
+        )
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::new(ErrorCode::InvalidRequest, message))
+}
+
 /// Handles DescribeAcls, which is read-only.
 pub fn describe_acls(acls: &Acls, request: &DescribeAclsRequest) -> DescribeAclsResponse {
-    let filter = AclFilter::from(request);
+    let index = match FilterIndex::new(acls, [(0, AclFilter::from(request))]) {
+        Ok(index) => index,
+        Err(ApiError { code, message, .. }) => {
+            return DescribeAclsResponse {
+                error_code: code,
+                error_message: message,
+                ..Default::default()
+            };
+        }
+    };
+
     let mut patterns: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-    for (_, acl) in filter.matching_acls(acls) {
+    for (_, acl, _) in index.matches() {
         let pattern = (acl.resource_type, acl.pattern_type, &acl.resource_name);
         let rule = (&acl.principal, &acl.host, acl.operation, acl.permission);
         patterns.entry(pattern).or_default().insert(rule);

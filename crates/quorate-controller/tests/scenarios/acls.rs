@@ -298,6 +298,21 @@ fn deleting_more_than_ten_thousand_acls_deletes_none() {
 }
 
 #[test]
+fn filters_that_would_list_the_same_acls_without_bound_delete_none() {
+    let mut cluster = cluster_with_authorizer();
+    let topics = (0..100).map(|index| topic_read_acl(LITERAL, &format!("t-{index}")));
+    create_acls(&mut cluster, topics.collect());
+
+    let results = delete_acls(&mut cluster, vec![topic_acl_filter(FILTER_ANY, None); 1_001]);
+    assert!(results.iter().all(|result| result.error_code == ErrorCode::InvalidRequest));
+    assert_eq!(cluster.image().acls().len(), 100);
+
+    let results = delete_acls(&mut cluster, vec![topic_acl_filter(FILTER_ANY, None); 1_000]);
+    assert!(results.iter().all(|result| result.matching_acls.len() == 100));
+    assert!(cluster.image().acls().is_empty());
+}
+
+#[test]
 fn acls_are_described_by_resource() {
     let mut cluster = cluster_with_authorizer();
     let mut writes = topic_read_acl(LITERAL, "orders");
