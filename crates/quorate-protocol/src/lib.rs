@@ -21,7 +21,8 @@
 //! - `json` (feature `json`): records as JSON.
 //!
 //! Malformed input never causes a panic, and decoding allocates at most eight times the input's
-//! size plus 16 KiB. Unknown error codes, enum values and tagged fields are preserved.
+//! size plus 16 KiB, or 16 times for a response. Unknown error codes, enum values and tagged fields
+//! are preserved.
 //!
 //! # Example
 //!

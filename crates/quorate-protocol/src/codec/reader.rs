@@ -7,6 +7,10 @@ use super::{DecodeError, DecodeErrorKind, RawTaggedField, UnknownTags, Wire, Wir
 /// The bytes of memory that may be allocated for each byte of the frame.
 const MAX_AMPLIFICATION: usize = 8;
 
+/// The same for a response. The result of a successful item can take only a few bytes: that of a
+/// DeleteAcls filter without matches takes 5 in the frame, and 64 in memory.
+const MAX_RESPONSE_AMPLIFICATION: usize = 16;
+
 /// The bytes that may be allocated in addition, so that small frames need no exact accounting.
 const BASE_BUDGET: usize = 16 * 1024;
 
@@ -20,7 +24,7 @@ pub(super) const MAX_STRING_LENGTH: usize = i16::MAX as usize;
 /// A cursor over a frame.
 ///
 /// The reader never reads beyond the end of the frame, and limits all allocations together to eight
-/// times the frame's size plus 16 KiB.
+/// times the frame's size plus 16 KiB, or to 16 times for a [response](Self::for_response).
 ///
 /// ```
 /// use quorate_protocol::codec::{DecodeErrorKind, Reader};
@@ -53,7 +57,7 @@ impl<'a> Reader<'a> {
             min_shared_length: MIN_SHARED_LENGTH,
             position: 0,
             end: frame.len(),
-            budget: frame.len().saturating_mul(MAX_AMPLIFICATION).saturating_add(BASE_BUDGET),
+            budget: allocation_budget(frame, MAX_AMPLIFICATION),
             entry_count: 0,
             max_entries: usize::MAX,
         }
@@ -62,6 +66,12 @@ impl<'a> Reader<'a> {
     /// Reads a shared frame. Long byte strings, such as record batches, share its memory.
     pub fn from_shared(frame: &'a Bytes) -> Reader<'a> {
         Reader { shared: Some(frame), ..Reader::new(frame) }
+    }
+
+    /// Raises the limit for allocations to what a response needs. Call this before you read.
+    #[must_use]
+    pub fn for_response(self) -> Reader<'a> {
+        Reader { budget: allocation_budget(self.frame, MAX_RESPONSE_AMPLIFICATION), ..self }
     }
 
     /// Makes short byte strings share the frame's memory too, instead of copying them. Use this
@@ -343,6 +353,10 @@ impl<'a> Reader<'a> {
             None => Err(self.error(DecodeErrorKind::AllocationLimit { needed, left: self.budget })),
         }
     }
+}
+
+fn allocation_budget(frame: &[u8], amplification: usize) -> usize {
+    frame.len().saturating_mul(amplification).saturating_add(BASE_BUDGET)
 }
 
 /// For the derive macro: the tagged fields of a struct that declares none. Most structs are like

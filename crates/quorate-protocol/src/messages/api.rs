@@ -149,8 +149,8 @@ macro_rules! apis {
             }
         }
 
-        any_message!(Request, "request", $($name($request),)*);
-        any_message!(Response, "response", $($name($response),)*);
+        any_message!(Request, "request", std::convert::identity, $($name($request),)*);
+        any_message!(Response, "response", Reader::for_response, $($name($response),)*);
 
         #[cfg(test)]
         mod key_tests {
@@ -171,7 +171,7 @@ macro_rules! apis {
 }
 
 macro_rules! any_message {
-    ($any:ident, $word:literal, $($name:ident($message:ident),)*) => {
+    ($any:ident, $word:literal, $with_limits:path, $($name:ident($message:ident),)*) => {
         impl $any {
             #[doc = concat!("The API of the ", $word, ".")]
             pub const fn key(&self) -> ApiKey {
@@ -232,7 +232,7 @@ macro_rules! any_message {
             /// # Errors
             /// If the bytes are malformed, or the API or its version is unknown.
             pub fn decode_with_key(bytes: &[u8]) -> Result<($any, i16), DecodeError> {
-                let mut reader = Reader::new(bytes);
+                let mut reader = $with_limits(Reader::new(bytes));
                 let key = ApiKey::from_code(reader.read_i16()?);
                 let version = reader.read_i16()?;
                 let message = $any::decode_api(key, version, &mut reader)?;

@@ -64,7 +64,7 @@ pub fn decode_response<M: Message>(
     version: i16,
     frame: &Bytes,
 ) -> Result<(ResponseHeader, M), DecodeError> {
-    let mut reader = Reader::from_shared(frame);
+    let mut reader = Reader::from_shared(frame).for_response();
     let key = M::KEY.map(ApiKey::from_code).ok_or_else(|| {
         reader.error(DecodeErrorKind::Invalid { reason: "the message is not a response of an API" })
     })?;
@@ -80,7 +80,7 @@ impl Response {
         correlation_id: i32,
         frame: &Bytes,
     ) -> Result<Response, DecodeError> {
-        let mut reader = Reader::from_shared(frame);
+        let mut reader = Reader::from_shared(frame).for_response();
         let header = ResponseHeader::decode(api.response_header_version(version), &mut reader)?;
         if header.correlation_id != correlation_id {
             let reason = "the correlation id is that of another request";

@@ -4,6 +4,7 @@ mod batch;
 #[path = "../common/mod.rs"]
 mod common;
 mod frames;
+mod large_responses;
 mod own_transport;
 mod properties;
 mod snapshot;
