@@ -121,10 +121,14 @@ async fn read_descriptions(storage: &Directory) -> anyhow::Result<BTreeMap<Strin
     let mut stores = BTreeMap::new();
     for entry in fs::read_dir(&storage.0)? {
         let file = entry?.file_name().to_string_lossy().into_owned();
-        if file.ends_with(".description")
+
+        // All shards of a store have the same description, and a store can have thousands.
+        let shard = file.strip_suffix(".description");
+        if let Some((prefix, _index)) = shard.and_then(|shard| shard.rsplit_once('-'))
+            && !stores.contains_key(prefix)
             && let Some(store) = read_first::<Description>(storage, &file).await?
         {
-            stores.insert(store.prefix.clone(), store);
+            stores.insert(prefix.to_owned(), store);
         }
     }
     Ok(stores)
