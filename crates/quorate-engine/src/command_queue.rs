@@ -3,8 +3,12 @@
 //! Heartbeats go before cluster traffic, and cluster traffic goes before admin requests. No queue
 //! starves: each queue has a quantum of commands, and the quantums are refilled when every
 //! non-empty queue has used up its quantum.
+//!
+//! While a command is paused, its [ordering key](crate::CommandHandler::ordering_key) is blocked.
+//! The commands with that key are deferred, and return to the front of their queue afterwards.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::mem;
 
 use quorate_types::MonoTime;
 
@@ -43,6 +47,7 @@ impl Priority {
 pub(crate) struct QueuedCommand<C> {
     pub id: CommandId,
     pub priority: Priority,
+    pub ordering_key: Option<u64>,
     pub command: C,
     pub expires_at: Option<MonoTime>,
 }
@@ -56,6 +61,8 @@ impl<C> QueuedCommand<C> {
 #[derive(Debug)]
 pub(crate) struct CommandQueue<C> {
     queues: [VecDeque<QueuedCommand<C>>; 3],
+    /// The blocked keys, each with the commands that have reached the front of their queue.
+    deferred: BTreeMap<u64, VecDeque<QueuedCommand<C>>>,
     /// What is left of each queue's quantum.
     remaining_quantums: [u32; 3],
     max_queued_commands: usize,
@@ -66,6 +73,7 @@ impl<C> CommandQueue<C> {
     pub fn new(queue_max: usize) -> CommandQueue<C> {
         CommandQueue {
             queues: Priority::ALL.map(|_| VecDeque::new()),
+            deferred: BTreeMap::new(),
             remaining_quantums: Priority::ALL.map(Priority::quantum),
             max_queued_commands: queue_max,
         }
@@ -73,16 +81,44 @@ impl<C> CommandQueue<C> {
 
     /// Appends a command, or returns it if the queue of its priority is full.
     pub fn push(&mut self, command: QueuedCommand<C>) -> Result<(), QueuedCommand<C>> {
+        let deferred_count: usize = (self.deferred.values())
+            .filter(|commands| {
+                commands.front().is_some_and(|first| first.priority == command.priority)
+            })
+            .map(VecDeque::len)
+            .sum();
+
         let queue = &mut self.queues[command.priority.index()];
-        if queue.len() >= self.max_queued_commands {
+        if queue.len() + deferred_count >= self.max_queued_commands {
             return Err(command);
         }
         queue.push_back(command);
         Ok(())
     }
 
-    /// Removes the next command.
+    /// Removes the next command whose key is not blocked.
     pub fn pop(&mut self) -> Option<QueuedCommand<C>> {
+        loop {
+            let command = self.pop_any()?;
+            match command.ordering_key.and_then(|key| self.deferred.get_mut(&key)) {
+                Some(deferred) => deferred.push_back(command),
+                None => return Some(command),
+            }
+        }
+    }
+
+    /// Defers the commands with this key, until [`unblock`](Self::unblock).
+    pub fn block(&mut self, key: u64) {
+        self.deferred.entry(key).or_default();
+    }
+
+    pub fn unblock(&mut self, key: u64) {
+        for command in self.deferred.remove(&key).into_iter().flatten().rev() {
+            self.queues[command.priority.index()].push_front(command);
+        }
+    }
+
+    fn pop_any(&mut self) -> Option<QueuedCommand<C>> {
         if self.is_empty() {
             return None;
         }
@@ -107,7 +143,7 @@ impl<C> CommandQueue<C> {
         matches: impl Fn(&QueuedCommand<C>) -> bool,
     ) -> Vec<QueuedCommand<C>> {
         let mut all_taken = Vec::new();
-        for queue in &mut self.queues {
+        for queue in self.deferred.values_mut().chain(&mut self.queues) {
             let (taken, rest) = queue.drain(..).partition(&matches);
             all_taken.extend::<VecDeque<_>>(taken);
             *queue = rest;
@@ -115,17 +151,19 @@ impl<C> CommandQueue<C> {
         all_taken
     }
 
-    /// Removes every command.
+    /// Removes every command, and unblocks all keys.
     pub fn drain(&mut self) -> impl Iterator<Item = QueuedCommand<C>> + '_ {
-        self.queues.iter_mut().flat_map(|queue| queue.drain(..))
+        let deferred = mem::take(&mut self.deferred).into_values().flatten();
+        deferred.chain(self.queues.iter_mut().flat_map(|queue| queue.drain(..)))
     }
 
     /// When the next command expires.
     pub fn next_expiry(&self) -> Option<MonoTime> {
-        self.queues.iter().flatten().filter_map(|command| command.expires_at).min()
+        let commands = self.deferred.values().chain(&self.queues).flatten();
+        commands.filter_map(|command| command.expires_at).min()
     }
 
-    /// Whether no command is queued.
+    /// Whether no command is queued, apart from deferred commands.
     pub fn is_empty(&self) -> bool {
         self.queues.iter().all(VecDeque::is_empty)
     }

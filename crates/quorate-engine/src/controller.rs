@@ -74,6 +74,17 @@ pub trait CommandHandler: ReplicatedState {
         command: &Self::Command,
     ) -> Result<Self::Response, EarlyReturn>;
 
+    /// Commands with the same key take effect in the order of their submission, for example those
+    /// of one connection. They must have the same [priority](crate::Priority).
+    ///
+    /// Without a key, a command can overtake one that has [paused](Proposal::pause). With a key, it
+    /// stays in the queue until that command has run its last step, but does not wait for the
+    /// commit.
+    fn ordering_key(command: &Self::Command) -> Option<u64> {
+        let _ = command;
+        None
+    }
+
     /// The size of a command, if commands differ much: for example the length of the request in
     /// bytes. [`max_round_bytes`](crate::EngineConfig::max_round_bytes) limits the total in one
     /// round.

@@ -106,7 +106,8 @@ impl<C: CommandHandler> Engine<C> {
         command: C::Command,
         expires_at: Option<MonoTime>,
     ) {
-        let command = QueuedCommand { id, priority, command, expires_at };
+        let ordering_key = C::ordering_key(&command);
+        let command = QueuedCommand { id, priority, ordering_key, command, expires_at };
         match &self.role {
             EngineRole::Leader(_) => {
                 if self.queue.push(command).is_err() {

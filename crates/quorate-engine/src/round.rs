@@ -12,7 +12,8 @@
 //! leader resigns: the records stand, but the soft state is invalid.
 //!
 //! A long command runs in steps ([`Proposal::pause`]). Each round runs one step, after the short
-//! commands, and paused commands alternate.
+//! commands, and paused commands alternate. Only commands with the same
+//! [ordering key](CommandHandler::ordering_key) wait for a paused command.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -68,6 +69,15 @@ pub(crate) struct Job<C: CommandHandler> {
     has_appended: bool,
     /// The end of the log before the round of the first step. A command had arrived by then.
     log_end: Offset,
+}
+
+impl<C: CommandHandler> Job<C> {
+    fn ordering_key(&self) -> Option<u64> {
+        match &self.kind {
+            JobKind::Command(command) => command.ordering_key,
+            JobKind::Bootstrap | JobKind::Task(_) => None,
+        }
+    }
 }
 
 pub(crate) enum JobKind<C: CommandHandler> {
@@ -223,7 +233,15 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         }
 
         if can_run_step && let Some(job) = self.leader.paused_jobs.pop_front() {
+            let key = job.ordering_key();
             self.run_controller_job(round, job)?;
+
+            // A job that has paused again is the last one now. Otherwise it has ended or failed.
+            if let Some(key) = key
+                && self.leader.paused_jobs.back().and_then(Job::ordering_key) != Some(key)
+            {
+                self.queue.unblock(key);
+            }
         }
         Ok(())
     }
@@ -614,8 +632,12 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             _ => None,
         };
 
+        let key = job.ordering_key();
         match (job.kind, outcome) {
             (kind, JobOutcome::Paused(progress)) => {
+                if let Some(key) = key {
+                    self.queue.block(key);
+                }
                 if has_records {
                     self.leader.on_step_appended(self.now, end);
                 }

@@ -30,6 +30,10 @@ pub struct RequestContext {
     pub is_token_authenticated: bool,
     /// Whether a broker has forwarded the request.
     pub is_forwarded: bool,
+    /// Identifies the connection that carried the request. The administrative requests of one
+    /// connection take effect in their order, as in Kafka. Without this field, a request can
+    /// overtake a large one that runs in several steps.
+    pub connection_id: Option<u64>,
     /// The client's address, in the form that ACLs use: `10.0.0.1`, `0:0:0:0:0:0:0:1`.
     pub host: String,
     /// The client id in the request's header.
@@ -60,6 +64,7 @@ impl RequestContext {
             principal: Principal::anonymous(),
             is_token_authenticated: false,
             is_forwarded: false,
+            connection_id: None,
             host: "127.0.0.1".to_owned(),
             client_id: None,
             api_version,
@@ -118,6 +123,18 @@ impl ControllerCommand {
             ApiPermission::Worker | ApiPermission::ClusterAction => Priority::Cluster,
             _ => Priority::Admin,
         }
+    }
+
+    /// The connection, if this request must wait for that connection's earlier requests.
+    ///
+    /// A broker forwards the requests of many clients on one connection, and a client of a manager
+    /// sends independent calls on one connection. Neither must wait for a large request of another
+    /// caller, and nor must the requests that brokers need to make progress.
+    pub(crate) fn ordering_key(&self) -> Option<u64> {
+        let is_ordered = self.priority() == Priority::Admin
+            && !self.context.is_forwarded
+            && self.request.key() != ApiKey::CallManager;
+        self.context.connection_id.filter(|_| is_ordered)
     }
 
     /// The time at which the request's `timeout_ms` ends, if that timeout is positive. Submit the

@@ -74,6 +74,7 @@ pub(crate) type Proposal<'a> = quorate_engine::Proposal<'a, QuorumController>;
 /// |---|---|
 /// | runs each [`BackgroundJob`](quorate_engine::BackgroundJob) | the balancer moves nothing, and the engine reports an error |
 /// | sends the [registration](Self::registration) of each controller after its start | UpdateFeatures is refused |
+/// | sets the [connection](crate::RequestContext::connection_id) of each request, if clients pipeline their requests | a request can overtake a large one |
 /// | passes a [clock](Self::with_clock) | slow plugins are not logged |
 ///
 /// A log of your own must also name its [voters](quorate_engine::Log::other_voters), or
@@ -344,6 +345,10 @@ impl CommandHandler for QuorumController {
 
         let handle = || dispatch::handle_request(self, proposal, command, &authorizer);
         self.timer.time_request(command.request.key(), handle)
+    }
+
+    fn ordering_key(command: &ControllerCommand) -> Option<u64> {
+        command.ordering_key()
     }
 
     fn command_size(command: &ControllerCommand) -> usize {

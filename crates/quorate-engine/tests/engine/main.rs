@@ -7,6 +7,7 @@ mod driver_inputs;
 mod leadership;
 mod lease;
 mod limits;
+mod ordering;
 mod panics;
 mod raft;
 mod random_histories;

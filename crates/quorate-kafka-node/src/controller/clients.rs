@@ -294,6 +294,10 @@ impl Clients {
             api_version: header.api_version,
             received_at: now.mono,
             is_forwarded: false,
+            connection_id: match conn {
+                ConnId::Accepted(number) => Some(number),
+                ConnId::Outbound(_) => None,
+            },
             is_api_authorized: false,
             kraft_version: KRaftVersion::STATIC,
             resolved_hosts: Default::default(),

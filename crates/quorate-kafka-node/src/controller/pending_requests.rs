@@ -1,11 +1,12 @@
 //! The requests that a controller has passed to Raft or to the engine, until their responses
 //! arrive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 
 use bytes::Bytes;
-use quorate_controller::ControllerCommand;
-use quorate_engine::CommandId;
+use quorate_controller::{ControllerCommand, QuorumController};
+use quorate_engine::{CommandHandler, CommandId};
 use quorate_node::io::ConnId;
 use quorate_node::responder::Responder;
 
@@ -19,14 +20,20 @@ pub(super) struct PendingCommand {
     pub(super) request_body: Bytes,
 }
 
+struct DelayedCommand {
+    command: ControllerCommand,
+    is_resolving: bool,
+}
+
 /// The requests without a response, by their ids.
 #[derive(Default)]
 pub(super) struct PendingRequests {
     /// Requests that wait for a response of the quorum.
     pub(super) quorum_requests: BTreeMap<u64, Responder>,
     pub(super) commands: BTreeMap<CommandId, PendingCommand>,
-    /// Commands that wait for a lookup of the host names in them.
-    pub(super) resolving_commands: BTreeMap<CommandId, ControllerCommand>,
+    /// Commands that wait for a lookup of host names: their own, or that of an earlier command of
+    /// their connection.
+    delayed_commands: BTreeMap<CommandId, DelayedCommand>,
     last_id: u64,
 }
 
@@ -35,6 +42,50 @@ impl PendingRequests {
     pub(super) fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
+    }
+
+    /// Keeps a command that waits for a lookup, or that would overtake such a command of its
+    /// connection. Returns any other command.
+    pub(super) fn delay_if_needed(
+        &mut self,
+        id: CommandId,
+        command: ControllerCommand,
+        is_resolving: bool,
+    ) -> Option<ControllerCommand> {
+        let key = QuorumController::ordering_key(&command);
+        let has_key =
+            |other: &DelayedCommand| QuorumController::ordering_key(&other.command) == key;
+        if !is_resolving && (key.is_none() || !self.delayed_commands.values().any(has_key)) {
+            return Some(command);
+        }
+
+        self.delayed_commands.insert(id, DelayedCommand { command, is_resolving });
+        None
+    }
+
+    /// Ends the lookup of a command. Returns the commands that wait no longer, in their order.
+    pub(super) fn on_hosts_resolved(
+        &mut self,
+        id: CommandId,
+        hosts: BTreeSet<String>,
+    ) -> Vec<(CommandId, ControllerCommand)> {
+        if let Some(delayed) = self.delayed_commands.get_mut(&id) {
+            delayed.command.context.resolved_hosts = hosts;
+            delayed.is_resolving = false;
+        }
+
+        let mut blocked_keys = BTreeSet::new();
+        let mut ready = Vec::new();
+        for (id, delayed) in mem::take(&mut self.delayed_commands) {
+            let key = QuorumController::ordering_key(&delayed.command);
+            if delayed.is_resolving || key.is_some_and(|key| blocked_keys.contains(&key)) {
+                blocked_keys.extend(key);
+                self.delayed_commands.insert(id, delayed);
+            } else {
+                ready.push((id, delayed.command));
+            }
+        }
+        ready
     }
 
     /// Forgets the quorum requests of a closed connection, and returns their ids.

@@ -291,19 +291,18 @@ impl ControllerNode {
             Request::AlterClientQuotas(request) if self.is_active() => hosts_to_resolve(request),
             _ => BTreeSet::new(),
         };
-        if hosts.is_empty() {
-            return self.submit_command(id, command);
+        let is_resolving = !hosts.is_empty();
+        if is_resolving {
+            self.outputs.push_back(NodeOutput::Resolve { lookup: id.0, hosts });
         }
-
-        self.pending.resolving_commands.insert(id, command);
-        let lookup = id.0;
-        self.outputs.push_back(NodeOutput::Resolve { lookup, hosts });
+        if let Some(command) = self.pending.delay_if_needed(id, command, is_resolving) {
+            self.submit_command(id, command);
+        }
     }
 
-    /// Submits a command after the lookup of its host names.
+    /// Submits the commands that have waited for this lookup of host names.
     pub(super) fn on_hosts_resolved(&mut self, id: CommandId, hosts: BTreeSet<String>) {
-        if let Some(mut command) = self.pending.resolving_commands.remove(&id) {
-            command.context.resolved_hosts = hosts;
+        for (id, command) in self.pending.on_hosts_resolved(id, hosts) {
             self.submit_command(id, command);
         }
     }

@@ -113,6 +113,8 @@ pub struct SingleController {
     /// The connections that the controller has asked to open.
     pub connecting: Vec<(ConnId, Address)>,
     closed: Vec<ConnId>,
+    /// The lookups of host names that the controller has asked for.
+    pub lookups: Vec<u64>,
     /// The connections that were reported as authenticated.
     pub authenticated_conns: Vec<ConnId>,
     /// The reported events as text.
@@ -152,6 +154,7 @@ impl SingleController {
             sent: Vec::new(),
             connecting: Vec::new(),
             closed: Vec::new(),
+            lookups: Vec::new(),
             authenticated_conns: Vec::new(),
             events: Vec::new(),
         }
@@ -247,6 +250,7 @@ impl SingleController {
                 NodeOutput::Disk(job) => self.jobs.push(job),
                 NodeOutput::Send { conn, frame } => self.sent.push((conn, frame)),
                 NodeOutput::Connect { conn, to } => self.connecting.push((conn, to)),
+                NodeOutput::Resolve { lookup, .. } => self.lookups.push(lookup),
                 NodeOutput::Close { conn } => self.closed.push(conn),
                 NodeOutput::Authenticated { conn } => self.authenticated_conns.push(conn),
                 NodeOutput::Stopped { fault } => panic!("the node stopped: {fault:?}"),
