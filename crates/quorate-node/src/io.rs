@@ -353,6 +353,12 @@ pub trait Node {
     /// When to call [`drive`](Node::drive) without an input.
     fn deadline(&self) -> Option<MonoTime>;
 
+    /// The slowest request or task that [`drive`](Node::drive) has handled since the last call,
+    /// with its time, if the node measures them. The driver names it if the round was slow.
+    fn take_slowest_operation(&mut self) -> Option<(String, Duration)> {
+        None
+    }
+
     /// The current metrics, if the node has any. The metrics of the event loop come from the
     /// driver.
     fn metrics(&self, now: Now, event_loop: EventLoopMetrics) -> Option<Self::Metrics> {

@@ -13,7 +13,9 @@ use bytes::Bytes;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use quorate_node::disk::DiskJob;
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{ConnId, Node, NodeFailure, NodeInput, NodeOutput, is_urgent_request};
+use quorate_node::io::{
+    ConnId, Node, NodeFailure, NodeInput, NodeOutput, api_of_request, is_urgent_request,
+};
 use quorate_types::MonoTime;
 use tokio::sync::oneshot;
 
@@ -25,6 +27,7 @@ use crate::inbox::EventLoopMessage;
 use crate::loop_times::EventLoopTimes;
 use crate::messages::DeliverMessage;
 use crate::node_handle::{OnEvent, spawn_thread};
+use crate::slow_rounds::SlowRounds;
 
 /// The maximum number of inputs in a round. They share one sync of the log, but wait for each
 /// other.
@@ -66,6 +69,7 @@ pub(crate) struct EventLoop<N: Node> {
     /// The number of rounds so far.
     pub(crate) round: u64,
     pub(crate) loop_times: EventLoopTimes,
+    pub(crate) slow_rounds: SlowRounds,
 }
 
 impl<N: Node> EventLoop<N> {
@@ -81,6 +85,8 @@ impl<N: Node> EventLoop<N> {
 
             let wait_start = self.clock.mono();
             self.loop_times.record_round_time(round_start, wait_start);
+            self.warn_if_slow(round_start, wait_start);
+
             let wait = match self.node.deadline() {
                 _ if !self.input_queue.is_empty() => Duration::ZERO,
                 Some(deadline) => deadline.since(wait_start),
@@ -101,6 +107,20 @@ impl<N: Node> EventLoop<N> {
         }
     }
 
+    fn warn_if_slow(&mut self, start: MonoTime, end: MonoTime) {
+        if let Some((name, time)) = self.node.take_slowest_operation() {
+            self.slow_rounds.record_part(time, || name);
+        }
+        if let Some(warning) = self.slow_rounds.end_round(start, end) {
+            tracing::warn!(
+                target: "quorate.events",
+                event = "slow_round",
+                duration_ms = end.since(start).as_millis() as u64,
+                "{warning}"
+            );
+        }
+    }
+
     /// Handles the inputs of one round.
     fn handle_inputs(
         &mut self,
@@ -114,8 +134,19 @@ impl<N: Node> EventLoop<N> {
             let Some(input) = self.input_queue.pop() else {
                 break;
             };
-            self.handle_input(input);
-            if self.clock.mono().since(start) >= ROUND_TIME_MAX {
+
+            // The node handles reads, such as DescribeAcls, as soon as they arrive.
+            let api = match &input {
+                NodeInput::Frame { frame, .. } => api_of_request(frame),
+                _ => None,
+            };
+            let began = self.handle_input(input);
+            let now = self.clock.mono();
+            if let Some(api) = api {
+                self.slow_rounds.record_part(now.since(began), || format!("the request {api}"));
+            }
+
+            if now.since(start) >= ROUND_TIME_MAX {
                 break;
             }
         }
@@ -170,15 +201,19 @@ impl<N: Node> EventLoop<N> {
                     matches!(&input, NodeInput::Frame { frame, .. } if is_urgent_request(frame));
                 self.input_queue.push(conn, input, is_urgent);
             }
-            Some(ConnId::Outbound(_)) | None => self.handle_input(input),
+            Some(ConnId::Outbound(_)) | None => _ = self.handle_input(input),
         }
     }
 
-    fn handle_input(&mut self, input: NodeInput) {
+    /// Returns the time at which the node has received the input.
+    fn handle_input(&mut self, input: NodeInput) -> MonoTime {
         if let NodeInput::Closed { conn, .. } = &input {
             self.senders.remove(conn);
         }
-        self.node.handle(self.clock.now(), input);
+
+        let now = self.clock.now();
+        self.node.handle(now, input);
+        now.mono
     }
 
     /// Reports the events of the round and executes its outputs. Frames are sent last, so that the

@@ -128,6 +128,7 @@ mod messages;
 mod node_handle;
 mod request_memory;
 mod rng;
+mod slow_rounds;
 mod start_error;
 #[cfg(feature = "tls")]
 pub mod tls;

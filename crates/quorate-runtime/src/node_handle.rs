@@ -282,6 +282,7 @@ impl<M> NodeHandle<M> {
             input_queue: FairQueue::new(),
             round: 0,
             loop_times: EventLoopTimes::new(runtime.clock.mono()),
+            slow_rounds: Default::default(),
         };
         let event_loop_thread = {
             let ShutdownTokens { abort_token: aborted, stop_token: stopping } = shutdown.clone();

@@ -75,7 +75,10 @@ impl UsedDirectory {
         assert!(controller.wait_for_log("active controller"), "{expected:?} {}", controller.log());
         assert_contains(&controller.log(), expected);
         if expected.is_empty() {
-            assert!(!controller.log().contains("WARN"), "{}", controller.log());
+            // A busy machine can make any round slow.
+            let log = controller.log();
+            let mut lines = log.lines().filter(|line| !line.contains("a round of the event loop"));
+            assert!(!lines.any(|line| line.contains("WARN")), "{log}");
         }
         controller.kill();
     }

@@ -2,10 +2,11 @@
 //!
 //! Placers, managers and policies run on the thread that also drives Raft. If such a plugin blocks
 //! for two seconds, the other voters elect a new leader, and can report only that this node was
-//! silent. The timer names the plugin. No decision depends on its clock.
+//! silent. The timer names the plugin, and the request or task that has taken longest. No decision
+//! depends on its clock.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
+use std::fmt;
 use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -13,7 +14,10 @@ use std::time::Duration;
 use quorate_placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, TopicDescriber, UsableBroker,
 };
+use quorate_protocol::messages::ApiKey;
 use quorate_types::{NodeId, Rng};
+
+use crate::ControllerTask;
 
 /// A tenth of the default fetch timeout, so that warnings precede the first election.
 const SLOW_PLUGIN_TIME: Duration = Duration::from_millis(200);
@@ -30,6 +34,31 @@ pub struct PluginTime {
     pub max: Duration,
 }
 
+/// What the controller works on.
+#[derive(Clone, Copy)]
+pub(crate) enum Operation {
+    Request(ApiKey),
+    Task(ControllerTask),
+}
+
+impl fmt::Debug for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Operation::Request(api) => fmt::Debug::fmt(api, f),
+            Operation::Task(task) => fmt::Debug::fmt(task, f),
+        }
+    }
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Operation::Request(api) => write!(f, "the request {api}"),
+            Operation::Task(task) => write!(f, "the task {task:?}"),
+        }
+    }
+}
+
 pub(crate) struct PluginTimer {
     pub(crate) clock: Option<Clock>,
     state: Mutex<TimerState>,
@@ -42,6 +71,7 @@ struct TimerState {
     /// The times for the current request. Many short calls block as one long call does.
     current: BTreeMap<&'static str, Duration>,
     totals: BTreeMap<&'static str, PluginTime>,
+    slowest: Option<(Operation, Duration)>,
 }
 
 /// Calls a function at the end of a scope, also after the panic of a plugin.
@@ -66,9 +96,16 @@ impl PluginTimer {
     }
 
     /// Handles a request or a task, and then logs each plugin that was slow.
-    pub(crate) fn time_request<T>(&self, request: impl Debug, handle: impl FnOnce() -> T) -> T {
-        let _report = OnExit(|| self.report(&request));
+    pub(crate) fn time_request<T>(&self, request: Operation, handle: impl FnOnce() -> T) -> T {
+        let Some(clock) = &self.clock else { return handle() };
+        let began = clock();
+        let _report = OnExit(|| self.report(request, clock().saturating_sub(began)));
         handle()
+    }
+
+    /// The slowest request or task since the last call.
+    pub(crate) fn take_slowest(&self) -> Option<(Operation, Duration)> {
+        self.state().slowest.take()
     }
 
     pub(crate) fn totals(&self) -> BTreeMap<&'static str, PluginTime> {
@@ -84,8 +121,12 @@ impl PluginTimer {
         Some(plugin)
     }
 
-    fn report(&self, request: &dyn Debug) {
+    fn report(&self, request: Operation, request_time: Duration) {
         let mut state = self.state();
+        if state.slowest.is_none_or(|(_, slowest)| request_time > slowest) {
+            state.slowest = Some((request, request_time));
+        }
+
         while let Some((plugin, time)) = state.current.pop_first() {
             let totals = state.totals.entry(plugin).or_default();
             totals.total += time;

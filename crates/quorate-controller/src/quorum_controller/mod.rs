@@ -29,7 +29,7 @@ use quorate_types::{IncarnationId, MonoTime, NodeId, Offset};
 use crate::acls::required_operations::{cluster_authorization_error, denied_cluster_operation};
 use crate::cluster::ClusterControlManager;
 use crate::configuration::TopicConfigResolver;
-use crate::plugins::timer::{Clock, PluginTime, PluginTimer, TimedPlacer};
+use crate::plugins::timer::{Clock, Operation, PluginTime, PluginTimer, TimedPlacer};
 use crate::replication::ReplicationControlManager;
 use crate::{
     ApiError, ControllerCommand, ControllerConfig, ControllerContext, ControllerSoftState,
@@ -138,6 +138,12 @@ impl QuorumController {
     /// `manager`, `create_topic_policy` and `alter_config_policy`.
     pub fn plugin_times(&self) -> BTreeMap<&'static str, PluginTime> {
         self.timer.totals()
+    }
+
+    /// The request or task that has taken [longest](Self::with_clock) since the last call, such as
+    /// `the request DeleteAcls`, and its time. Call this after each round, to explain a slow one.
+    pub fn take_slowest_operation(&self) -> Option<(impl fmt::Display + use<>, Duration)> {
+        self.timer.take_slowest()
     }
 
     /// The request with which the controller `id` announces its supported feature levels (KIP-919).
@@ -344,7 +350,7 @@ impl CommandHandler for QuorumController {
         }
 
         let handle = || dispatch::handle_request(self, proposal, command, &authorizer);
-        self.timer.time_request(command.request.key(), handle)
+        self.timer.time_request(Operation::Request(command.request.key()), handle)
     }
 
     fn ordering_key(command: &ControllerCommand) -> Option<u64> {
@@ -376,7 +382,7 @@ impl CommandHandler for QuorumController {
         proposal: &mut Proposal<'_>,
         task: ControllerTask,
     ) -> Result<Option<Duration>, EarlyReturn> {
-        self.timer.time_request(task, || tasks::run(self, proposal, task))
+        self.timer.time_request(Operation::Task(task), || tasks::run(self, proposal, task))
     }
 
     fn on_record_appended(

@@ -71,6 +71,9 @@ use crate::metrics::KafkaMetrics;
 /// The time limit of the leader transfer when a controller stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(900);
 
+/// A faster operation cannot explain a slow round, so most rounds need not format a name.
+const MIN_NAMED_OPERATION_TIME: Duration = Duration::from_millis(1);
+
 /// The configuration of a controller node.
 pub struct ControllerNodeConfig {
     /// Raft and its peers.
@@ -562,6 +565,11 @@ impl Node for ControllerNode {
         .into_iter()
         .flatten()
         .min()
+    }
+
+    fn take_slowest_operation(&mut self) -> Option<(String, Duration)> {
+        let (operation, time) = self.replica.engine.controller().take_slowest_operation()?;
+        (time >= MIN_NAMED_OPERATION_TIME).then(|| (operation.to_string(), time))
     }
 
     fn metrics(&self, now: Now, event_loop: EventLoopMetrics) -> Option<KafkaMetrics> {

@@ -1,6 +1,8 @@
 //! Runs a [`DiscoveryNode`] until the directory belongs to a cluster, and then the member of that
 //! cluster.
 
+use std::time::Duration;
+
 use quorate_raft::PersistentStateError;
 use quorate_types::MonoTime;
 
@@ -134,6 +136,13 @@ impl<C: MemberConfig> Node for BootstrapNode<C> {
         match &self.0 {
             BootstrapStage::Discovery(discovery, _) => discovery.deadline(),
             BootstrapStage::Member(member) => member.deadline(),
+        }
+    }
+
+    fn take_slowest_operation(&mut self) -> Option<(String, Duration)> {
+        match &mut self.0 {
+            BootstrapStage::Discovery(..) => None,
+            BootstrapStage::Member(member) => member.take_slowest_operation(),
         }
     }
 

@@ -1,5 +1,7 @@
-//! A request that blocks one leader after another is given up after the third.
+//! A request that blocks a leader is named in its log. If the request blocks one leader after
+//! another, it is given up after the third.
 
+use std::fs::{self, File};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
 use std::thread;
@@ -205,4 +207,21 @@ fn the_attempts_of_an_outer_retry_loop_share_a_budget() {
         |result| !result.as_ref().is_err_and(|error| error.is_permanent()),
     );
     cluster.assert_given_up(cluster.run(attempts).unwrap_err());
+}
+
+#[test]
+fn a_slow_round_names_its_request() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("warnings");
+    let subscriber = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN);
+    subscriber.with_ansi(false).with_writer(File::create(&path).unwrap()).init();
+
+    let cluster = Cluster::start(SHORT_BLOCK);
+    let client = cluster.manager_client();
+    cluster.run(client.call(&true)).unwrap_err();
+
+    let is_named =
+        |line: &str| line.contains("slow_round") && line.contains("the request CallManager");
+    let read = || fs::read_to_string(&path).unwrap();
+    assert!(eventually(|| read().lines().any(is_named)), "{}", read());
 }
