@@ -168,7 +168,7 @@ impl RefusedBatches {
         let Some((key, sequence)) = key_and_sequence(topic, partition) else {
             return false;
         };
-        self.requests.iter().filter_map(|refused| refused.get(&key)).any(|it| *it < sequence)
+        self.requests.iter().filter_map(|refused| refused.get(&key)).any(|first| *first < sequence)
     }
 }
 

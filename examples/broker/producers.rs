@@ -93,7 +93,8 @@ impl Producers {
     }
 
     fn forget_idlest(&mut self) {
-        let last_offset = |producer: &Producer| producer.batches.back().map(|it| it.base_offset);
+        let last_offset =
+            |producer: &Producer| producer.batches.back().map(|batch| batch.base_offset);
         let idlest = self.by_id.iter().min_by_key(|(_, producer)| last_offset(producer));
         if let Some((&id, _)) = idlest {
             self.by_id.remove(&id);

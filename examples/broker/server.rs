@@ -113,11 +113,13 @@ async fn serve_connection(service: RecordService, mut connection: ClientConnecti
 
 fn entry_count(request: &Request) -> usize {
     match request {
-        Request::Produce(it) => it.topic_data.iter().map(|it| 1 + it.partition_data.len()).sum(),
-        Request::Fetch(it) => it.topics.iter().map(|it| 1 + it.partitions.len()).sum(),
-        Request::ListOffsets(it) => it.topics.iter().map(|it| 1 + it.partitions.len()).sum(),
+        Request::Produce(it) => {
+            it.topic_data.iter().map(|topic| 1 + topic.partition_data.len()).sum()
+        }
+        Request::Fetch(it) => it.topics.iter().map(|topic| 1 + topic.partitions.len()).sum(),
+        Request::ListOffsets(it) => it.topics.iter().map(|topic| 1 + topic.partitions.len()).sum(),
         Request::OffsetForLeaderEpoch(it) => {
-            it.topics.iter().map(|it| 1 + it.partitions.len()).sum()
+            it.topics.iter().map(|topic| 1 + topic.partitions.len()).sum()
         }
         Request::FindCoordinator(it) => it.coordinator_keys.len(),
         _ => 0,
@@ -194,6 +196,6 @@ fn has_only_errors(response: &FetchResponse) -> bool {
     let partitions = || response.responses.iter().flat_map(|topic| &topic.partitions);
     let has_error = partitions().any(|data| !data.error_code.is_none());
     let has_records =
-        partitions().any(|data| data.records.as_ref().is_some_and(|it| !it.is_empty()));
+        partitions().any(|data| data.records.as_ref().is_some_and(|records| !records.is_empty()));
     !response.error_code.is_none() || (has_error && !has_records)
 }

@@ -188,7 +188,8 @@ These brokers have no consumer groups. Without --partition, the console consumer
 
     /// Crashes the leader of a topic's first partition, and restarts it once it is replaced.
     pub fn crash_leader_of(&mut self, topic: &str) -> anyhow::Result<()> {
-        let partition = self.state.image().topics().by_name(topic).and_then(|it| it.partition(0));
+        let partition =
+            self.state.image().topics().by_name(topic).and_then(|topic| topic.partition(0));
         let leader = partition.and_then(|partition| partition.leader);
         let Some(leader) = leader.filter(|leader| self.nodes.is_running(*leader)) else {
             self.printer

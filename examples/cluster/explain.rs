@@ -22,7 +22,7 @@ pub fn run(mut cluster: Cluster, recorder: &StepRecorder) -> anyhow::Result<()> 
     let broker = brokers.last().context("--explain needs a broker")?.clone();
     let id = broker.id;
     let name = format!("broker-{id}");
-    let is_fenced = |image: &MetadataImage| image.broker(id).is_some_and(|it| it.fenced);
+    let is_fenced = |image: &MetadataImage| image.broker(id).is_some_and(|broker| broker.fenced);
 
     let output = cluster.printer.output;
     let print =

@@ -40,7 +40,8 @@ pub async fn serve(worker: Worker, mut connection: ClientConnection) {
         let response: Response = match client.decode() {
             Ok(Request::Produce(request)) => {
                 let response = block_in_place(|| produce(&worker, &client, &request));
-                let mut results = response.responses.iter().flat_map(|it| &it.partition_responses);
+                let mut results =
+                    response.responses.iter().flat_map(|topic| &topic.partition_responses);
                 match request.acks {
                     // With acks=0 there is no response. A closed connection reports the error.
                     0 if results.any(|result| !result.error_code.is_none()) => return,

@@ -73,8 +73,11 @@ impl Manager for Catalog {
             Request::Create { name, shards } => create_store(tx, &name, shards),
             Request::Move { name, shard, address } => {
                 let image = tx.image().clone();
-                let mut active = image.brokers().filter(|it| it.is_active()).map(|it| it.id);
-                match active.find(|id| image.worker(*id).is_some_and(|it| it.address == address)) {
+                let mut active =
+                    image.brokers().filter(|broker| broker.is_active()).map(|broker| broker.id);
+                match active
+                    .find(|id| image.worker(*id).is_some_and(|worker| worker.address == address))
+                {
                     Some(worker) => tx.move_shard(&name, shard, worker),
                     None => Err(ApiError::new(ErrorCode::InvalidRequest, "no worker is there")),
                 }

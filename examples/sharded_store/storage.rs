@@ -115,7 +115,9 @@ impl Log {
 
     fn apply_lines(&mut self, bytes: &[u8]) -> Option<i64> {
         let mut first_epoch = None;
-        for line in bytes.split_inclusive(|byte| *byte == b'\n').filter(|it| it.ends_with(b"\n")) {
+        for line in
+            bytes.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n"))
+        {
             self.end += line.len();
             // A worker that is killed can leave a part of a line. It has not acknowledged that
             // write.

@@ -60,7 +60,7 @@ impl Info {
             Ok(security) => {
                 let failures =
                     Vec::from_iter(security.certificate_problems.iter().map(ToString::to_string));
-                let others = security.warnings.iter().filter(|it| !failures.contains(it));
+                let others = security.warnings.iter().filter(|warning| !failures.contains(warning));
                 others.for_each(output::print_error);
                 problems.extend(failures);
             }

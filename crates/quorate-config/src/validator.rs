@@ -247,7 +247,7 @@ impl Validator {
         match self {
             Validator::OneOf(texts) => check_one_of(texts, text)?,
             Validator::OneOfIgnoringCase(texts)
-                if !texts.iter().any(|it| it.eq_ignore_ascii_case(text)) =>
+                if !texts.iter().any(|allowed| allowed.eq_ignore_ascii_case(text)) =>
             {
                 let reason =
                     format!("String must be one of (case insensitive): {}", texts.join(", "));
@@ -288,7 +288,7 @@ impl Validator {
             }
             Validator::ThrottledReplicas
                 if members.concat() != "*"
-                    && !members.iter().all(|it| is_throttled_replica(it)) =>
+                    && !members.iter().all(|member| is_throttled_replica(member)) =>
             {
                 let reason = format!(
                     "{name} must be the literal '*' or a list of replicas in the following format: \

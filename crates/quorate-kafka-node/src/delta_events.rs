@@ -63,7 +63,8 @@ pub(crate) fn delta_events(delta: &Delta) -> DeltaEvents {
 fn broker_events(delta: &Delta, events: &mut Vec<KafkaEvent>) {
     for change in delta.brokers() {
         let broker = change.key;
-        let is_worker = change.after.or(change.before).is_some_and(|it| it.worker.is_some());
+        let is_worker =
+            change.after.or(change.before).is_some_and(|broker| broker.worker.is_some());
         let Some(after) = change.after else {
             events.push(KafkaEvent::BrokerRemoved { broker, is_worker });
             continue;
@@ -93,14 +94,15 @@ fn ejection_events(delta: &Delta, events: &mut Vec<KafkaEvent>) {
     let after = delta.after();
     for worker in after.ejected_workers() {
         let ejection = after.worker_ejection(worker);
-        if let Some(new) = ejection.filter(|it| before.worker_ejection(worker).as_ref() != Some(it))
+        if let Some(new) =
+            ejection.filter(|ejection| before.worker_ejection(worker).as_ref() != Some(ejection))
         {
             events.push(KafkaEvent::WorkerEjected { worker, cause: new.cause });
         }
     }
 
     for worker in before.ejected_workers().filter(|id| before.worker_ejection(*id).is_some()) {
-        let epoch_in = |image: &MetadataImage| image.broker(worker).map(|it| it.epoch);
+        let epoch_in = |image: &MetadataImage| image.broker(worker).map(|broker| broker.epoch);
         if after.worker_ejection(worker).is_none() && epoch_in(before) == epoch_in(after) {
             events.push(KafkaEvent::WorkerReadmitted { worker });
         }
@@ -115,8 +117,8 @@ fn quarantine_events(delta: &Delta, events: &mut Vec<KafkaEvent>) {
 
     // A shard is quarantined before it loses its dead owner.
     for change in delta.partitions() {
-        let has_lost_owner = change.before.is_some_and(|it| it.leader.is_some())
-            && change.after.is_some_and(|it| it.leader.is_none());
+        let has_lost_owner = change.before.is_some_and(|before| before.leader.is_some())
+            && change.after.is_some_and(|after| after.leader.is_none());
         if has_lost_owner
             && image.shard_failure(change.key).is_some_and(|failure| failure.is_quarantined())
             && let Some(topic) = image.topics().by_id(change.key.topic)
@@ -148,7 +150,7 @@ fn leader_events(delta: &Delta, changes: &mut DeltaEvents) {
     for change in delta.leader_changes() {
         // A shard is marked in the same way while it opens, and loses nothing.
         let topic = || delta.after().topics().by_id(change.partition.topic);
-        let is_unclean = change.is_unclean && !topic().is_some_and(|it| it.is_single_owner());
+        let is_unclean = change.is_unclean && !topic().is_some_and(|topic| topic.is_single_owner());
         changes.unclean_elections += u64::from(is_unclean);
         changes.elections_from_elr += u64::from(change.is_from_elr);
         partitions += 1;

@@ -63,13 +63,13 @@ impl QuorumInfo {
             let leads = voter.replica_id == self.partition.leader_id;
             (voter, if leads { "Leader" } else { "Follower" })
         });
-        voters.chain(self.partition.observers.iter().map(|it| (it, "Observer")))
+        voters.chain(self.partition.observers.iter().map(|observer| (observer, "Observer")))
     }
 
     /// The leader's own entry. It is an observer while it is being removed.
     fn leader(&self) -> Option<&ReplicaState> {
         let mut replicas = self.replicas().map(|(replica, _)| replica);
-        replicas.find(|it| it.replica_id == self.partition.leader_id)
+        replicas.find(|replica| replica.replica_id == self.partition.leader_id)
     }
 
     /// The time of the response by the leader's clock, in milliseconds since 1970.

@@ -148,7 +148,8 @@ pub fn find_conflicts(
     // Otherwise it may be the log of a deposed leader, with uncommitted topics that only this
     // recovery has made real.
     let first = plan.replaced_points.first();
-    let may_have_diverged = first.is_some_and(|it| it.source.epoch != plan.point.source.epoch);
+    let may_have_diverged =
+        first.is_some_and(|point| point.source.epoch != plan.point.source.epoch);
 
     let mut conflicts = RecoveryConflicts::default();
     for topic in replaced.topics().iter() {
@@ -202,7 +203,9 @@ impl ImageRecovery<'_> {
                 }
             } else if let Some(replaced) = replaced {
                 remove_restarted_replicas(&mut partition, |id| {
-                    replaced.broker(NodeId(id)).is_some_and(|it| self.has_restarted(id, it.epoch.0))
+                    replaced
+                        .broker(NodeId(id))
+                        .is_some_and(|broker| self.has_restarted(id, broker.epoch.0))
                 });
             }
 
@@ -287,8 +290,10 @@ impl ImageRecovery<'_> {
                 MetadataRecord::RegisterBroker(broker) => self.keep_broker(broker)?,
                 MetadataRecord::Topic(topic) => {
                     let id = topic.topic_id.into();
-                    let is_new =
-                        replaced.topics().by_id(id).is_some_and(|it| is_new_topic(self.plan, it));
+                    let is_new = replaced
+                        .topics()
+                        .by_id(id)
+                        .is_some_and(|topic| is_new_topic(self.plan, topic));
                     if is_new && self.source.topics().by_id(id).is_none() {
                         added_topics.insert(topic.name.clone());
                         self.keep_topic(topic)?;
@@ -374,7 +379,8 @@ impl ImageRecovery<'_> {
         if self.image.topics().by_id(id.topic).is_none() {
             return Ok(());
         }
-        let versions = [self.source, replaced, &self.image].map(|it| it.topics().partition(id));
+        let versions =
+            [self.source, replaced, &self.image].map(|image| image.topics().partition(id));
         let [Some(own), Some(other), Some(raised)] = versions else {
             let leader_epoch = raise(partition.leader_epoch, RecoveryMargins::MIN.epochs)?
                 .max(self.shard_epoch_min(id.topic).unwrap_or(0));

@@ -87,7 +87,7 @@ impl BackupOutput {
 
         // After `>>`, or systemd's `StandardOutput=file:`, neither the earlier backup nor the new
         // one could be restored.
-        if file.metadata().is_ok_and(|it| it.is_file() && it.len() > 0) {
+        if file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0) {
             return Err(io::Error::other(
                 "it is redirected to a file that is not empty; name that file as the output",
             ));

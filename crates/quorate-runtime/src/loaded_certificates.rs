@@ -31,7 +31,8 @@ impl LoadedCertificates {
     pub fn current(&self) -> Vec<LoadedCertificate> {
         let mut all = self.outbound.as_ref().map(ClientTls::certificates).unwrap_or_default();
         for (name, tls) in self.listeners.lock().iter() {
-            let named = |it| LoadedCertificate { listener: Some(name.clone()), ..it };
+            let named =
+                |certificate| LoadedCertificate { listener: Some(name.clone()), ..certificate };
             all.extend(tls.certificates().into_iter().map(named));
         }
 

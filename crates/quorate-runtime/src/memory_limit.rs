@@ -114,14 +114,15 @@ impl MemoryLimit {
             let usage = connection.usage.lock();
             (usage.memory_bytes, usage.memory_times_idle_time(now))
         };
-        let all = connections.values().map(|it| (usage_of(it), it));
+        let all = connections.values().map(|connection| (usage_of(connection), connection));
         let mut holding: Vec<_> = all.filter(|((bytes, _), _)| *bytes > 0).collect();
 
         // A pending Fetch is idle for long, but closing it frees nothing. All below the share stay
         // within the target.
         let share_bytes = target_bytes / holding.len().max(1);
         holding.retain(|((bytes, _), _)| *bytes > share_bytes);
-        holding.sort_by_key(|((_, weight), it)| (it.is_protected, Reverse(*weight)));
+        holding
+            .sort_by_key(|((_, weight), connection)| (connection.is_protected, Reverse(*weight)));
 
         for ((bytes, _), connection) in holding {
             if self.held_bytes.load(Ordering::Relaxed) <= target_bytes {

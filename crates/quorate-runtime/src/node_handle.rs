@@ -87,8 +87,10 @@ pub struct Sockets {
 impl Sockets {
     /// The certificates of these sockets.
     pub fn certificates(&self) -> LoadedCertificates {
-        let listeners =
-            self.listeners.iter().filter_map(|it| Some((it.name.clone(), it.tls.clone()?)));
+        let listeners = self
+            .listeners
+            .iter()
+            .filter_map(|listener| Some((listener.name.clone(), listener.tls.clone()?)));
         LoadedCertificates::new(listeners.collect(), self.outbound_tls.clone())
     }
 }

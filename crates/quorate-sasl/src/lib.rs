@@ -79,7 +79,7 @@ impl Mechanism {
 
     /// The mechanism with that name, if it is supported.
     pub fn from_name(name: &str) -> Option<Mechanism> {
-        Mechanism::ALL.into_iter().find(|it| it.name() == name)
+        Mechanism::ALL.into_iter().find(|mechanism| mechanism.name() == name)
     }
 }
 

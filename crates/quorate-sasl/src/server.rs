@@ -249,7 +249,8 @@ impl SaslServer {
 
         let mut reader = Reader::from_shared(frame).with_max_entries(ENTRIES_MAX);
         let header = RequestHeader::read_from(&mut reader).ok();
-        let handshake = header.filter(|it| ApiKey::from_code(it.api_key) == ApiKey::SaslHandshake);
+        let handshake =
+            header.filter(|header| ApiKey::from_code(header.api_key) == ApiKey::SaslHandshake);
         let may_reauthenticate = self
             .last_reauthentication
             .is_none_or(|last| last + REAUTHENTICATION_INTERVAL_MIN <= now);
@@ -281,10 +282,10 @@ impl SaslServer {
         let enabled = config.mechanisms.keys();
         let mut response = SaslHandshakeResponse {
             error_code: ErrorCode::None,
-            mechanisms: enabled.map(|it| it.name().to_owned()).collect(),
+            mechanisms: enabled.map(|mechanism| mechanism.name().to_owned()).collect(),
         };
         let mechanism = Mechanism::from_name(&request.mechanism)
-            .filter(|it| config.mechanisms.contains_key(it));
+            .filter(|mechanism| config.mechanisms.contains_key(mechanism));
         let Some(mechanism) = mechanism else {
             response.error_code = ErrorCode::UnsupportedSaslMechanism;
             return AuthOutcome::Failed {
@@ -437,7 +438,7 @@ impl Exchange {
                 let (Some(first), Some((user, scram))) = (first, started) else {
                     return invalid_credentials(mechanism);
                 };
-                if first.authorization_id.is_some_and(|it| it != first.user) {
+                if first.authorization_id.is_some_and(|id| id != first.user) {
                     return MechanismStep::Failed(
                         "Authentication failed: Client requested an authorization id that is \
                          different from username"

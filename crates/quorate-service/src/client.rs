@@ -133,7 +133,7 @@ impl<S: StateMachine> Client<S> {
     /// A client of the nodes at these addresses, separated by commas. It connects when it is first
     /// used.
     pub fn new(addresses: &str) -> Client<S> {
-        let addresses = addresses.split(',').map(|it| it.trim().to_owned());
+        let addresses = addresses.split(',').map(|address| address.trim().to_owned());
         let config = connection_config(&ClientSecurity::default());
         Client {
             connections: Arc::new(ClientConnections::new(addresses.collect(), config)),
@@ -282,7 +282,7 @@ impl<S: StateMachine> Client<S> {
         let mut next_node = first.index;
         let mut open_attempts = HedgedAttempts::<OpenAttempt, _>::default();
         loop {
-            let is_free = |node: &usize| open_attempts.keys().all(|it| it.node != *node);
+            let is_free = |node: &usize| open_attempts.keys().all(|attempt| attempt.node != *node);
             let mut nodes = (0..node_count).map(|skip| (next_node + skip) % node_count);
             if let Some(node) = nodes.find(is_free) {
                 let time_limit = attempts.lock().attempt_timeout();
@@ -323,8 +323,8 @@ impl<S: StateMachine> Client<S> {
             }
 
             // The time of an attempt is over in this client, or in the node that has forwarded it.
-            let expired = open_attempts.cancel_if(|it| {
-                it.expires_at() <= now && it.postponed_until(self.timeout).is_none()
+            let expired = open_attempts.cancel_if(|attempt| {
+                attempt.expires_at() <= now && attempt.postponed_until(self.timeout).is_none()
             });
             for attempt in expired.into_iter().chain(failed) {
                 if now - attempt.began >= forward_timeout(attempt.time_limit) {
@@ -342,7 +342,8 @@ impl<S: StateMachine> Client<S> {
         attempts: &Mutex<RequestAttempts>,
         deadline: Instant,
     ) -> Option<Instant> {
-        let until = open_attempts.filter_map(|it| it.postponed_until(self.timeout)).max()?;
+        let until =
+            open_attempts.filter_map(|attempt| attempt.postponed_until(self.timeout)).max()?;
 
         // A retry must arrive while the service remembers the request, or the request could take
         // effect twice.

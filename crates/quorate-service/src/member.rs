@@ -509,7 +509,7 @@ fn voter_removal_response(response: RemoveRaftVoterResponse) -> Result<Bytes, Er
             Err(ErrorCode::ThrottlingQuotaExceeded)
         }
         error if response.is_refusal() => {
-            let message = response.message.filter(|it| !it.is_empty());
+            let message = response.message.filter(|message| !message.is_empty());
             Ok(message.unwrap_or_else(|| error.to_string()).into())
         }
         // The outcome is unknown.

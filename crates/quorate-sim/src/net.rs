@@ -225,7 +225,7 @@ impl SimNetwork {
         let from_machine = found.socket(to.other()).machine;
         let to_machine = found.socket(to).machine;
         let is_blocked = self.blocked.contains(&(from_machine, to_machine));
-        let delays = [from_machine, to_machine].map(|it| self.link_delays.get(&it));
+        let delays = [from_machine, to_machine].map(|machine| self.link_delays.get(&machine));
         let latency = latency + delays.into_iter().flatten().sum();
         let direction = found.towards(to);
         if is_blocked || !direction.stalled.is_empty() {

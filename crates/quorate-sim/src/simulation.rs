@@ -296,7 +296,7 @@ impl<C: SimulatedCluster> Simulation<C> {
                 NetworkEvent::Frame(frame) => {
                     if let Some(from) = self.net.machine(connection, side.other()) {
                         // A process that is busy or paused reads the frame when it continues.
-                        let busy_until = self.machines.get(&machine).map(|it| it.busy_until);
+                        let busy_until = self.machines.get(&machine).map(|state| state.busy_until);
                         let read_at = self.now.max(busy_until.unwrap_or_default());
                         self.invariants.on_frame_received(machine, from, read_at);
                         if !self.machines.contains_key(&machine) {

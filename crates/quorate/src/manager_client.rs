@@ -50,7 +50,7 @@ impl<M: Manager> ManagerClient<M> {
     /// Sets how connections to the controllers are encrypted and authenticated.
     #[must_use]
     pub fn with_client_security(mut self, security: ClientSecurity) -> ManagerClient<M> {
-        self.inner = self.inner.reconfigure(|it| it.client_security = security);
+        self.inner = self.inner.reconfigure(|config| config.client_security = security);
         self
     }
 
@@ -58,14 +58,15 @@ impl<M: Manager> ManagerClient<M> {
     /// an id, the client refuses addresses of different clusters.
     #[must_use]
     pub fn with_cluster_id(mut self, cluster_id: &str) -> ManagerClient<M> {
-        self.inner = self.inner.reconfigure(|it| it.cluster_id = Some(cluster_id.to_owned()));
+        self.inner =
+            self.inner.reconfigure(|config| config.cluster_id = Some(cluster_id.to_owned()));
         self
     }
 
     /// Sets how long a call may take with all its retries; 30 seconds by default.
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> ManagerClient<M> {
-        self.inner = self.inner.reconfigure(|it| it.timeout = Some(timeout));
+        self.inner = self.inner.reconfigure(|config| config.timeout = Some(timeout));
         self
     }
 

@@ -41,7 +41,7 @@ impl Controllers {
 
     pub fn leader(&self) -> Option<u64> {
         let active =
-            self.nodes.iter().filter_map(|(id, it)| Some((it.engine.active_epoch()?, *id)));
+            self.nodes.iter().filter_map(|(id, node)| Some((node.engine.active_epoch()?, *id)));
         active.max().map(|(_, id)| id)
     }
 

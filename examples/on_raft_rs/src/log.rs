@@ -80,7 +80,7 @@ impl Log<VersionedRecord> for RaftRsLog {
 
         let records = batches.iter().copied().flatten();
         let frames: Result<Vec<_>, _> =
-            records.map(|it| it.encode_frame().map(Vec::from)).collect();
+            records.map(|record| record.encode_frame().map(Vec::from)).collect();
         self.buffered.extend(frames.map_err(|_| LogAppendError::TooLarge)?);
         Ok(())
     }
@@ -114,6 +114,7 @@ pub fn epoch_of(term: u64) -> Epoch {
 
 pub fn decode(entry: &Entry) -> anyhow::Result<DecodedBatch<VersionedRecord>> {
     let (base, frames): (i64, Vec<Vec<u8>>) = ciborium::from_reader(&entry.data[..])?;
-    let records: Result<_, _> = frames.iter().map(|it| VersionedRecord::decode_frame(it)).collect();
+    let records: Result<_, _> =
+        frames.iter().map(|frame| VersionedRecord::decode_frame(frame)).collect();
     Ok(DecodedBatch::data(Offset(base), epoch_of(entry.term), WallTime(0), records?))
 }

@@ -124,7 +124,8 @@ impl Admin {
     /// Deletes a tenant that only the storage has. The workers remove its data in their next
     /// cleanup.
     pub async fn delete_stored(&self, name: &str, data_id: Uuid) -> anyhow::Result<()> {
-        let is_known = TENANTS.get(&self.image, name)?.is_some_and(|it| it.data_id == data_id);
+        let is_known =
+            TENANTS.get(&self.image, name)?.is_some_and(|tenant| tenant.data_id == data_id);
         ensure!(!is_known, "the controllers know this tenant; delete it without --data-id");
 
         let stored = self.storage.read_tenants(Some(name)).await?;

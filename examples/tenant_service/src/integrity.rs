@@ -21,7 +21,9 @@ pub async fn find_missing_file(storage: &Storage, root: &Path) -> anyhow::Result
     let listed: HashSet<Path> = listing.try_collect().await?;
 
     let admin = Admin::builder(root.clone(), storage.store.clone()).build();
-    let Some(manifest) = admin.read_manifest(None).await?.filter(|it| it.writer_epoch() > 0) else {
+    let Some(manifest) =
+        admin.read_manifest(None).await?.filter(|manifest| manifest.writer_epoch() > 0)
+    else {
         return Ok(Some(root.clone()));
     };
 
@@ -32,7 +34,7 @@ pub async fn find_missing_file(storage: &Storage, root: &Path) -> anyhow::Result
             continue;
         }
         let newest = admin.read_manifest(None).await?;
-        if newest.is_none_or(|it| required_files(root, &it, &listed).contains(&file)) {
+        if newest.is_none_or(|newest| required_files(root, &newest, &listed).contains(&file)) {
             return Ok(Some(file));
         }
     }

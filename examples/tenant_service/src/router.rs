@@ -59,7 +59,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
         Forwarder { routes, client, admission: Admission::new(), metrics: Metrics::new()? };
     println!("router at {}", listener.local_addr()?);
 
-    let is_running = async |State(it): Shared| probe(it.routes.status().await.is_running);
+    let is_running = async |State(router): Shared| probe(router.routes.status().await.is_running);
     let app = axum::Router::new()
         .route("/tenants/{tenant}/keys/{key}", get(handle).put(handle).delete(handle))
         .route("/livez", get(is_running))
@@ -207,15 +207,18 @@ impl Forwarder {
         }
 
         let image = self.routes.image();
-        let workers = image.brokers().filter(|it| !it.fenced).filter_map(|it| image.worker(it.id));
+        let workers = image
+            .brokers()
+            .filter(|broker| !broker.fenced)
+            .filter_map(|broker| image.worker(broker.id));
         let urls = Vec::from_iter(
-            workers.map(|it| format!("http://{}/stored-tenants/{tenant}", it.address)),
+            workers.map(|worker| format!("http://{}/stored-tenants/{tenant}", worker.address)),
         );
         for url in urls {
             let Ok(response) = timeout_at(deadline, self.client.get(url).send()).await else {
                 break;
             };
-            match response.map(|it| it.status()) {
+            match response.map(|response| response.status()) {
                 Ok(StatusCode::NO_CONTENT) => return not_found.into_response(),
                 Ok(StatusCode::OK) => {
                     return unavailable(

@@ -186,7 +186,8 @@ impl Storage {
     /// late writes of a worker that died before it could remove them.
     pub async fn remove_deleted_data(&self) -> anyhow::Result<()> {
         let tombstones = self.store.list_with_delimiter(Some(&"tombstones".into())).await?.objects;
-        let deleted: HashSet<_> = tombstones.iter().map(|it| it.location.filename()).collect();
+        let deleted: HashSet<_> =
+            tombstones.iter().map(|tombstone| tombstone.location.filename()).collect();
 
         let databases = self.store.list_with_delimiter(Some(&"databases".into())).await?;
         for prefix in databases.common_prefixes {

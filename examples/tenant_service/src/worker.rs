@@ -133,9 +133,12 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
     let app = axum::Router::new()
         .route("/shards/{tenant}/{key}", get(handle).put(handle).delete(handle))
         .route("/stored-tenants/{tenant}", get(find_stored_tenant))
-        .route("/livez", get(async |State(it): Worker| probe(it.status().await.is_running)))
-        .route("/readyz", get(async |State(it): Worker| probe(it.status().await.is_ready())))
-        .route("/metrics", get(async |State(it): Worker| it.status().await.to_prometheus()))
+        .route("/livez", get(async |State(worker): Worker| probe(worker.status().await.is_running)))
+        .route(
+            "/readyz",
+            get(async |State(worker): Worker| probe(worker.status().await.is_ready())),
+        )
+        .route("/metrics", get(async |State(worker): Worker| worker.status().await.to_prometheus()))
         .with_state(worker.handle());
 
     // The server outlives `leave`, because each shard is served here until its next owner is ready.

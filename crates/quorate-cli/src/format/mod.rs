@@ -98,7 +98,7 @@ impl Format {
         for dir in unformatted {
             let is_metadata = *dir == node.metadata_log_dir;
             let initial_voters = voters.clone().filter(|_| is_metadata);
-            let own_voter = initial_voters.as_ref().and_then(|it| it.get(node.node));
+            let own_voter = initial_voters.as_ref().and_then(|voters| voters.get(node.node));
             let kind = match (is_metadata, &initial_voters, own_voter) {
                 (false, ..) => "data directory",
                 (true, None, _) => "metadata directory",
@@ -229,7 +229,7 @@ impl Format {
 
 fn parse_initial_voters(list: &str, listener: &str) -> anyhow::Result<VoterSet> {
     let mut voters = VoterSet::default();
-    for text in list.split(',').map(str::trim).filter(|it| !it.is_empty()) {
+    for text in list.split(',').map(str::trim).filter(|item| !item.is_empty()) {
         let (id, address, directory) = parse_initial_controller(text)?;
         if voters.contains_id(id) {
             bail!("--initial-controllers: {id} is listed twice");

@@ -290,7 +290,8 @@ fn missed_sources<'a>(plan: &RecoveryPlan, sources: &'a [SurvivingLog]) -> Vec<&
 
     let is_missed = |source: &&SurvivingLog| {
         let end = source.log.end();
-        let mut replaced = followed.iter().chain([&plan.point]).flat_map(|it| &it.replaced_logs);
+        let mut replaced =
+            followed.iter().chain([&plan.point]).flat_map(|point| &point.replaced_logs);
         let next = followed.iter().find(|point| point.is_after(end));
         next.is_some_and(|point| point.lacks_records_of(end))
             && !replaced.any(|log| log.contains(&end))

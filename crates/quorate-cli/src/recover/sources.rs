@@ -40,7 +40,11 @@ impl SurvivingLog {
 
         let registered = image.controllers().flat_map(|controller| &controller.endpoints);
         let controller_endpoints = registered
-            .map(|it| Endpoint { name: it.name.clone(), host: it.host.clone(), port: it.port })
+            .map(|listener| Endpoint {
+                name: listener.name.clone(),
+                host: listener.host.clone(),
+                port: listener.port,
+            })
             .chain(voters.iter().flat_map(|(_, voter)| voter.endpoints.clone()))
             .collect();
 
@@ -49,7 +53,9 @@ impl SurvivingLog {
         let has_combined_nodes = voters.replica_keys().any(|voter| {
             image.broker(voter.id).filter(|broker| broker.worker.is_none()).is_some_and(|broker| {
                 !image.has_manager()
-                    || voter.directory.is_none_or(|it| broker.directories.contains(&it))
+                    || voter
+                        .directory
+                        .is_none_or(|directory| broker.directories.contains(&directory))
             })
         });
 
@@ -59,7 +65,11 @@ impl SurvivingLog {
             summary,
             voters,
             controller_endpoints,
-            brokers: image.brokers().filter(|it| it.worker.is_none()).map(|it| it.id).collect(),
+            brokers: image
+                .brokers()
+                .filter(|broker| broker.worker.is_none())
+                .map(|broker| broker.id)
+                .collect(),
             has_combined_nodes,
             topic_count: image.topics().len(),
             partition_count: image.topics().partition_count(),
@@ -71,7 +81,7 @@ impl SurvivingLog {
     /// Where the old controllers listened for this listener. If none had its name, all their
     /// addresses.
     pub fn controller_addresses(&self, listener: &str) -> Vec<Address> {
-        let is_known = self.controller_endpoints.iter().any(|it| it.name == listener);
+        let is_known = self.controller_endpoints.iter().any(|endpoint| endpoint.name == listener);
         let endpoints = self.controller_endpoints.iter();
         endpoints
             .filter(|endpoint| !is_known || endpoint.name == listener)

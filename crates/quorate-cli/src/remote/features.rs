@@ -162,7 +162,9 @@ impl From<NodeFeatures<'_>> for NodeJson {
 fn describe_features(image: &MetadataImage) -> Vec<FeatureJson> {
     // Only controllers add names, because a feature that they lack cannot be finalized.
     let mut names = BTreeSet::from_iter(image.features().iter().map(|(name, _)| name));
-    names.extend(image.controllers().flat_map(|it| it.features.keys().map(String::as_str)));
+    names.extend(
+        image.controllers().flat_map(|controller| controller.features.keys().map(String::as_str)),
+    );
     names.extend(image.has_manager().then_some(Features::PROGRAM));
 
     // Its level is a part of the quorum, and not of the metadata.

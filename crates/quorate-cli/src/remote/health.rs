@@ -165,15 +165,15 @@ struct PartitionJson<'a> {
 impl<'a> From<&'a Problem> for ProblemJson<'a> {
     fn from(problem: &'a Problem) -> ProblemJson<'a> {
         let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
-        let partition = |it: &'a PartitionExample| PartitionJson {
-            isr: ids(&it.isr),
-            leader: it.leader.map(|id| id.0),
-            min_isr: it.min_isr,
-            partition: it.index,
-            replicas: ids(&it.replicas),
-            shard_state: it.shard_state.as_deref(),
-            offline_reason: it.offline_reason.as_deref(),
-            topic: &it.topic,
+        let partition = |example: &'a PartitionExample| PartitionJson {
+            isr: ids(&example.isr),
+            leader: example.leader.map(|id| id.0),
+            min_isr: example.min_isr,
+            partition: example.index,
+            replicas: ids(&example.replicas),
+            shard_state: example.shard_state.as_deref(),
+            offline_reason: example.offline_reason.as_deref(),
+            topic: &example.topic,
         };
         ProblemJson {
             critical: problem.kind.is_critical(),

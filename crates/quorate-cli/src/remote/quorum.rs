@@ -189,7 +189,9 @@ impl LeaderView {
         let response = client.send_with_retries(&request, |response| {
             let partition = metadata_partition(response);
             match response.error_code {
-                ErrorCode::None => partition.map_or(ErrorCode::None, |it| it.error_code),
+                ErrorCode::None => {
+                    partition.map_or(ErrorCode::None, |partition| partition.error_code)
+                }
                 error => error,
             }
         })?;

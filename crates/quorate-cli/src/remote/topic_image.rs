@@ -21,7 +21,9 @@ pub fn describe_replicas(
     let partitions = topic.partitions().map(|(index, partition)| {
         let is_online = |id: NodeId| {
             let directory = partition.directory(id).unwrap_or(DirectoryId::UNASSIGNED);
-            image.broker(id).is_some_and(|it| !it.fenced && it.has_online_dir(directory))
+            image
+                .broker(id)
+                .is_some_and(|broker| !broker.fenced && broker.has_online_dir(directory))
         };
         let offline = partition.replicas.iter().filter(|id| !is_online(**id));
         DescribeTopicPartitionsResponsePartition {

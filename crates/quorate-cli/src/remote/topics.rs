@@ -182,7 +182,8 @@ impl DescribeTopics {
         let topics =
             if names.is_empty() { Vec::new() } else { self.request_topic_descriptions(names)? };
 
-        let known = |it: &DescribeTopicPartitionsResponseTopic| it.error_code == ErrorCode::None;
+        let known =
+            |topic: &DescribeTopicPartitionsResponseTopic| topic.error_code == ErrorCode::None;
         for topic in topics.iter().filter(|topic| !known(topic)) {
             let name = topic.name.as_deref().unwrap_or_default();
             output::print_error(format_args!("{name}: {}", topic.error_code));
@@ -210,7 +211,7 @@ impl DescribeTopics {
 
         let mut values = Vec::new();
         for topic in image.topics().iter() {
-            if !self.topics.is_empty() && !self.topics.iter().any(|it| **it == **topic.name()) {
+            if !self.topics.is_empty() && !self.topics.iter().any(|name| **name == **topic.name()) {
                 continue;
             }
             match (topic.is_single_owner(), self.json) {
@@ -273,7 +274,7 @@ fn join_ids(ids: &[i32]) -> String {
 
 fn topic_text(topic: &DescribeTopicPartitionsResponseTopic) -> String {
     let name = output::escape_invisible(topic.name.as_deref().unwrap_or_default());
-    let factor = topic.partitions.first().map_or(0, |it| it.replica_nodes.len());
+    let factor = topic.partitions.first().map_or(0, |partition| partition.replica_nodes.len());
     let head = format!(
         "{name}  id {}, {} partitions, replication factor {factor}\n",
         topic.topic_id,
@@ -368,15 +369,15 @@ fn print_topic_outcomes(outcomes: &[TopicOutcome], as_json: bool) -> bool {
         }
     }
     if as_json {
-        let items = outcomes.iter().map(|it| OutcomeJson {
-            name: &it.name,
-            id: it.id.as_deref(),
-            outcome: it.result.as_ref().ok().copied(),
-            error: it.result.as_ref().err(),
+        let items = outcomes.iter().map(|outcome| OutcomeJson {
+            name: &outcome.name,
+            id: outcome.id.as_deref(),
+            outcome: outcome.result.as_ref().ok().copied(),
+            error: outcome.result.as_ref().err(),
         });
         output::print_json(&Vec::from_iter(items));
     }
-    outcomes.iter().all(|it| it.result.is_ok())
+    outcomes.iter().all(|outcome| outcome.result.is_ok())
 }
 
 impl CreateTopics {

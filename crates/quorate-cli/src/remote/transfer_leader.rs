@@ -67,7 +67,7 @@ fn judge(
     previous: Option<QuorumLeader>,
     outcome: TransferOutcome,
 ) -> TransferJson {
-    let previous_id = previous.map(|it| it.id);
+    let previous_id = previous.map(|leader| leader.id);
     let (outcome, leader, error) = match outcome {
         TransferOutcome::Unchanged => ("unchanged", previous, None),
         TransferOutcome::Elected(winner @ QuorumLeader { id, epoch }) => match target {
@@ -92,8 +92,8 @@ fn judge(
 
     TransferJson {
         error,
-        leader_epoch: leader.map(|it| it.epoch.0),
-        leader_id: leader.map(|it| it.id.0),
+        leader_epoch: leader.map(|leader| leader.epoch.0),
+        leader_id: leader.map(|leader| leader.id.0),
         outcome,
         previous_leader_id: previous_id.map(|id| id.0),
     }

@@ -281,7 +281,7 @@ fn broker_json<'a>(image: &MetadataImage, broker: &'a BrokerRegistration) -> Bro
         worker: broker
             .worker
             .as_ref()
-            .map(|it| WorkerJson { address: &it.address, labels: &it.labels }),
+            .map(|worker| WorkerJson { address: &worker.address, labels: &worker.labels }),
     }
 }
 
@@ -306,7 +306,7 @@ fn topic_json<'a>(image: &'a MetadataImage, topic: Topic<'_>) -> TopicJson<'a> {
 }
 
 fn endpoint_texts(listeners: &[RegisteredListener]) -> Vec<String> {
-    let shown = listeners.iter().map(|it| Endpoint::from(it).to_string());
+    let shown = listeners.iter().map(|listener| Endpoint::from(listener).to_string());
     shown.collect()
 }
 
@@ -316,7 +316,7 @@ fn replication_factor(topic: Topic<'_>) -> usize {
 
 fn leaderless_count(topic: Topic<'_>) -> usize {
     let partitions = topic.partitions();
-    partitions.filter(|(_, it)| it.leader.is_none()).count()
+    partitions.filter(|(_, partition)| partition.leader.is_none()).count()
 }
 
 fn topic_configs<'a>(

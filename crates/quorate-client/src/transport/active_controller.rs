@@ -288,11 +288,11 @@ fn is_not_controller_response(response: &Response) -> bool {
     match response {
         Response::DescribeQuorum(response) => {
             let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-            partitions.any(|it| is_not_leader(it.error_code))
+            partitions.any(|partition| is_not_leader(partition.error_code))
         }
         Response::Fetch(response) => {
             let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
-            partitions.any(|it| is_not_leader(it.error_code))
+            partitions.any(|partition| is_not_leader(partition.error_code))
         }
         Response::TransferLeader(response) => is_not_leader(response.error_code),
 

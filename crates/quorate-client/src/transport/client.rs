@@ -536,7 +536,10 @@ impl ClientInner {
     /// The time until which the transfers of this client postpone a timeout of length `limit`.
     fn postponed_until(&self, limit: Duration) -> Option<Instant> {
         let connections = self.connections.lock();
-        connections.values().filter_map(|it| it.get()?.progress().postponed_until(limit)).max()
+        connections
+            .values()
+            .filter_map(|connection| connection.get()?.progress().postponed_until(limit))
+            .max()
     }
 
     /// Lets later requests open a new connection, unless this one has responded since that time.

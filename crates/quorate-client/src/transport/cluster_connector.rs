@@ -213,7 +213,9 @@ pub(super) async fn request_cluster_id(server: &Connection) -> Result<Option<Str
     // leader, so ours also name it in ApiVersions.
     let is_broker = server.versions(ApiKey::Metadata).is_some();
     let api_versions = server.versions(ApiKey::ApiVersions);
-    if !is_broker && api_versions.is_some_and(|it| it.max >= FLEXIBLE_API_VERSIONS_VERSION) {
+    if !is_broker
+        && api_versions.is_some_and(|versions| versions.max >= FLEXIBLE_API_VERSIONS_VERSION)
+    {
         let mut request = ApiVersionsRequest::from_quorate();
         ClusterIdentity::new(None).add_to(&mut request.unknown_tags);
         let response = server.send(&request).await?;

@@ -254,7 +254,8 @@ async fn has_fetching_majority(
     }
 
     let quorum = response.topics.first().and_then(|topic| topic.partitions.first());
-    let quorum = quorum.filter(|it| it.error_code.is_none() && it.leader_epoch == epoch.0);
+    let quorum =
+        quorum.filter(|quorum| quorum.error_code.is_none() && quorum.leader_epoch == epoch.0);
     let quorum = quorum.ok_or_else(|| no_leader(leader, "an election is in progress"))?;
 
     let mut fetching_count = 0;

@@ -49,7 +49,8 @@ impl TransferProgress {
         let now = Instant::now();
         let earned = Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND_MIN);
         let mut credit = self.0.lock();
-        let left = credit.map_or(Duration::ZERO, |it| it.ends_at.saturating_duration_since(now));
+        let left =
+            credit.map_or(Duration::ZERO, |credit| credit.ends_at.saturating_duration_since(now));
         *credit = Some(Credit { earned_at: now, ends_at: now + CREDIT_MAX.min(left + earned) });
     }
 

@@ -222,7 +222,7 @@ fn look_up_with_system(host: &str) -> io::Result<Vec<IpAddr>> {
 
     match (host, 0).to_socket_addrs() {
         Ok(addresses) => Ok(addresses.map(|address| address.ip()).collect()),
-        Err(error) if UNKNOWN_HOST.iter().any(|it| error.to_string().contains(it)) => {
+        Err(error) if UNKNOWN_HOST.iter().any(|text| error.to_string().contains(text)) => {
             Ok(Vec::new())
         }
         Err(error) => Err(error),

@@ -73,7 +73,9 @@ pub fn parse_double(text: &str) -> Option<f64> {
             match number.strip_prefix("0x").or(number.strip_prefix("0X")) {
                 Some(number) => parse_hexadecimal_double(number)?,
                 // Rust also accepts other names of NaN and infinity, and a second sign.
-                None if number.starts_with(|it: char| it.is_ascii_digit() || it == '.') => {
+                None if number
+                    .starts_with(|first: char| first.is_ascii_digit() || first == '.') =>
+                {
                     number.parse().ok()?
                 }
                 None => return None,

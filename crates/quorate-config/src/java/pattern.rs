@@ -106,7 +106,8 @@ impl PatternParser {
             match self.text.get(self.position)? {
                 ' ' | '\t'..='\r' => self.position += 1,
                 '#' => {
-                    while self.text.get(self.position).is_some_and(|it| !self.is_line_end(*it)) {
+                    while self.text.get(self.position).is_some_and(|next| !self.is_line_end(*next))
+                    {
                         self.position += 1;
                     }
                 }
@@ -242,9 +243,9 @@ impl PatternParser {
 
     fn parse_count(&mut self) -> PatternResult<i32> {
         let mut count = 0i32;
-        while let Some(digit) = self.peek_char().and_then(|it| it.to_digit(10)) {
+        while let Some(digit) = self.peek_char().and_then(|next| next.to_digit(10)) {
             self.position += 1;
-            let next = count.checked_mul(10).and_then(|it| it.checked_add(digit as i32));
+            let next = count.checked_mul(10).and_then(|tens| tens.checked_add(digit as i32));
             count = next.ok_or(InvalidPattern)?;
         }
         Ok(count)
@@ -373,7 +374,7 @@ impl PatternParser {
     fn parse_octal(&mut self) -> PatternResult<u32> {
         let mut value = self.next_char()?.to_digit(8).ok_or(InvalidPattern)?;
         for _ in 0..2 {
-            match self.peek_char().and_then(|it| it.to_digit(8)) {
+            match self.peek_char().and_then(|next| next.to_digit(8)) {
                 Some(digit) if value <= 0o37 => value = value * 8 + digit,
                 _ => break,
             }
@@ -412,8 +413,8 @@ impl PatternParser {
         }
 
         let after = self.position;
-        if self.next_raw_char().is_ok_and(|it| it == '\\')
-            && self.next_raw_char().is_ok_and(|it| it == 'u')
+        if self.next_raw_char().is_ok_and(|next| next == '\\')
+            && self.next_raw_char().is_ok_and(|next| next == 'u')
             && let low @ 0xdc00..=0xdfff = self.parse_hex_digits(4)?
         {
             return Ok(0x10000 + ((high - 0xd800) << 10) + (low - 0xdc00));
@@ -428,7 +429,7 @@ impl PatternParser {
         let mut name = String::from(self.next_char()?);
         if name == "{" {
             let rest = &self.text[self.position..];
-            let end = rest.iter().position(|it| *it == '}').ok_or(InvalidPattern)?;
+            let end = rest.iter().position(|letter| *letter == '}').ok_or(InvalidPattern)?;
             name = rest[..end].iter().collect();
             self.position += end + 1;
         }

@@ -75,7 +75,8 @@ impl<'a> ItemFilter<'a> {
     /// The numbers of the rejections that it has not accepted.
     pub(super) fn omitted(&self) -> ResultCounts {
         let ResultCounts { denied, failed, .. } = self.seen.get();
-        let [denied, failed] = [denied, failed].map(|it| it.saturating_sub(self.rejections_max));
+        let [denied, failed] =
+            [denied, failed].map(|count| count.saturating_sub(self.rejections_max));
         ResultCounts { denied, failed, ..Default::default() }
     }
 }
@@ -106,13 +107,17 @@ pub(super) fn list_items(
     response: &Response,
 ) -> Vec<Item> {
     if let Response::DescribeConfigs(response) = response {
-        let item = |it: &describe_configs::DescribeConfigsResult| {
-            Item::new(config_resource(it.resource_type, &it.resource_name), "", it.error_code)
+        let item = |result: &describe_configs::DescribeConfigsResult| {
+            Item::new(
+                config_resource(result.resource_type, &result.resource_name),
+                "",
+                result.error_code,
+            )
         };
         return response
             .results
             .iter()
-            .filter(|it| filter.accepts(it.error_code))
+            .filter(|result| filter.accepts(result.error_code))
             .map(item)
             .collect();
     }
@@ -127,8 +132,10 @@ pub(super) fn list_items(
         (_, Response::DeleteTopics(response)) => deleted_topics(filter, response),
         (Request::CreatePartitions(request), Response::CreatePartitions(response)) => with_details(
             filter,
-            response.results.iter().map(|it| (|| topic(&it.name), it.error_code)),
-            request.topics.iter().map(|it| (topic(&it.name), [format!("grow to {}", it.count)])),
+            response.results.iter().map(|result| (|| topic(&result.name), result.error_code)),
+            request.topics.iter().map(|requested| {
+                (topic(&requested.name), [format!("grow to {}", requested.count)])
+            }),
         ),
         (Request::ElectLeaders(request), Response::ElectLeaders(response)) => {
             elections(filter, request, response)
@@ -150,9 +157,9 @@ pub(super) fn list_items(
         ) => altered_configs(filter, request, response),
         (Request::UpdateFeatures(request), Response::UpdateFeatures(response)) => {
             // All features are updated, or none.
-            let item = |it: &update_features::FeatureUpdateKey| {
-                let details = format!("level {}", it.max_version_level);
-                Item::new(format!("Feature:{}", it.feature), details, response.error_code)
+            let item = |update: &update_features::FeatureUpdateKey| {
+                let details = format!("level {}", update.max_version_level);
+                Item::new(format!("Feature:{}", update.feature), details, response.error_code)
             };
             request
                 .feature_updates
@@ -186,8 +193,10 @@ fn single_item(event: &AuditEvent, request: &Request, response: &Response) -> Op
         (Request::UnregisterBroker(it), _) => (format!("Broker:{}", it.broker_id), String::new()),
         (Request::UnregisterController(it), _) => (controller(it.controller_id), String::new()),
         (Request::AddRaftVoter(it), _) => {
-            let endpoints =
-                it.listeners.iter().map(|it| format!("{}:{}", quote_name(&it.host), it.port));
+            let endpoints = it
+                .listeners
+                .iter()
+                .map(|listener| format!("{}:{}", quote_name(&listener.host), listener.port));
             let details = format!("directory {} at {}", it.voter_directory_id, join(endpoints));
             (controller(it.voter_id), details)
         }
@@ -258,7 +267,7 @@ fn build_detailed_items<'a>(
     // others share one.
     let mut details: BTreeMap<_, _> = by_resource
         .into_iter()
-        .map(|(resource, it)| (resource, (it.summary(), it.into_lines())))
+        .map(|(resource, changes)| (resource, (changes.summary(), changes.into_lines())))
         .collect();
     let mut items = Vec::new();
     for (resource, code) in results {
@@ -280,27 +289,28 @@ fn created_topics(
     let created: BTreeMap<&str, Uuid> = response
         .topics
         .iter()
-        .filter_map(|it| Some((it.name.as_str(), it.topic_id.non_zero()?)))
+        .filter_map(|topic| Some((topic.name.as_str(), topic.topic_id.non_zero()?)))
         .collect();
 
-    let changes = request.topics.iter().map(|it| {
+    let changes = request.topics.iter().map(|requested| {
         let mut parts = Vec::new();
-        parts.extend(created.get(it.name.as_str()).map(|id| format!("id {id}")));
-        if !it.assignments.is_empty() {
-            parts.push(format!("assigned partitions {}", it.assignments.len()));
+        parts.extend(created.get(requested.name.as_str()).map(|id| format!("id {id}")));
+        if !requested.assignments.is_empty() {
+            parts.push(format!("assigned partitions {}", requested.assignments.len()));
         }
-        if it.num_partitions >= 0 {
-            parts.push(format!("partitions {}", it.num_partitions));
+        if requested.num_partitions >= 0 {
+            parts.push(format!("partitions {}", requested.num_partitions));
         }
-        if it.replication_factor >= 0 {
-            parts.push(format!("replication factor {}", it.replication_factor));
+        if requested.replication_factor >= 0 {
+            parts.push(format!("replication factor {}", requested.replication_factor));
         }
-        let keys = it.configs.iter().map(|config| format!("set {}", quote_name(&config.name)));
-        (topic(&it.name), parts.into_iter().chain(keys))
+        let keys =
+            requested.configs.iter().map(|config| format!("set {}", quote_name(&config.name)));
+        (topic(&requested.name), parts.into_iter().chain(keys))
     });
     with_details(
         filter,
-        response.topics.iter().map(|it| (|| topic(&it.name), it.error_code)),
+        response.topics.iter().map(|result| (|| topic(&result.name), result.error_code)),
         changes,
     )
 }
@@ -309,18 +319,18 @@ fn created_topics(
 /// is unknown.
 fn deleted_topics(filter: &ItemFilter<'_>, response: &DeleteTopicsResponse) -> Vec<Item> {
     let event = filter.event;
-    let item = |it: &delete_topics::DeletableTopicResult| {
+    let item = |result: &delete_topics::DeletableTopicResult| {
         let known =
-            event.metadata.as_ref().and_then(|all| all.topics().by_id(TopicId(it.topic_id)));
-        let resource = match (&it.name, known) {
+            event.metadata.as_ref().and_then(|all| all.topics().by_id(TopicId(result.topic_id)));
+        let resource = match (&result.name, known) {
             (Some(name), _) => topic(name),
             (None, Some(known)) => topic(known.name()),
             (None, None) => "Topic".to_owned(),
         };
-        let details = it.topic_id.non_zero().map(|id| format!("id {id}")).unwrap_or_default();
-        Item::new(resource, details, it.error_code)
+        let details = result.topic_id.non_zero().map(|id| format!("id {id}")).unwrap_or_default();
+        Item::new(resource, details, result.error_code)
     };
-    response.responses.iter().filter(|it| filter.accepts(it.error_code)).map(item).collect()
+    response.responses.iter().filter(|result| filter.accepts(result.error_code)).map(item).collect()
 }
 
 /// One item for the partitions of a topic that have the same result.
@@ -363,14 +373,16 @@ fn reassignments(
 
     let results = response.responses.iter().flat_map(|topic| {
         let partitions = topic.partitions.iter();
-        partitions
-            .map(move |it| (move || partition(&topic.name, it.partition_index), it.error_code))
+        partitions.map(move |result| {
+            (move || partition(&topic.name, result.partition_index), result.error_code)
+        })
     });
     let changes = request.topics.iter().flat_map(|topic| {
-        topic.partitions.iter().map(move |it| {
-            let target = it.replicas.as_ref().map(|replicas| format!("to {}", join(replicas)));
+        topic.partitions.iter().map(move |requested| {
+            let target =
+                requested.replicas.as_ref().map(|replicas| format!("to {}", join(replicas)));
             (
-                partition(&topic.name, it.partition_index),
+                partition(&topic.name, requested.partition_index),
                 [target.unwrap_or_else(|| "cancel".into())],
             )
         })
@@ -383,10 +395,10 @@ fn replaced_configs(
     request: &AlterConfigsRequest,
     response: &AlterConfigsResponse,
 ) -> Vec<Item> {
-    let changes = request.resources.iter().map(|it| {
-        let keys = it.configs.iter().map(|config| format!("set {}", quote_name(&config.name)));
+    let changes = request.resources.iter().map(|altered| {
+        let keys = altered.configs.iter().map(|config| format!("set {}", quote_name(&config.name)));
         let details = ["delete all".to_owned()].into_iter().chain(keys);
-        (config_resource(it.resource_type, &it.resource_name), details)
+        (config_resource(altered.resource_type, &altered.resource_name), details)
     });
     with_details(filter, response.responses.iter().map(config_result), changes)
 }
@@ -396,8 +408,8 @@ fn altered_configs(
     request: &IncrementalAlterConfigsRequest,
     response: &IncrementalAlterConfigsResponse,
 ) -> Vec<Item> {
-    let changes = request.resources.iter().map(|it| {
-        let keys = it.configs.iter().map(|config| {
+    let changes = request.resources.iter().map(|altered| {
+        let keys = altered.configs.iter().map(|config| {
             let operations = ["set", "delete", "append to", "subtract from"];
             format!(
                 "{} {}",
@@ -405,7 +417,7 @@ fn altered_configs(
                 quote_name(&config.name)
             )
         });
-        (config_resource(it.resource_type, &it.resource_name), keys)
+        (config_resource(altered.resource_type, &altered.resource_name), keys)
     });
     with_details(filter, response.responses.iter().map(config_result), changes)
 }
@@ -420,9 +432,9 @@ fn quotas(
     response: &AlterClientQuotasResponse,
 ) -> Vec<Item> {
     let resource = |entity: &[EntityData]| {
-        let part = |it: &EntityData| {
-            let name = it.entity_name.as_deref().map_or("<default>".into(), quote_name);
-            format!("{}:{name}", quote_name(&it.entity_type))
+        let part = |component: &EntityData| {
+            let name = component.entity_name.as_deref().map_or("<default>".into(), quote_name);
+            format!("{}:{name}", quote_name(&component.entity_type))
         };
         let mut parts: Vec<String> = entity.iter().map(part).collect();
         parts.sort();
@@ -438,7 +450,7 @@ fn quotas(
     });
     with_details(
         filter,
-        response.entries.iter().map(|it| (|| resource(&it.entity), it.error_code)),
+        response.entries.iter().map(|entry| (|| resource(&entry.entity), entry.error_code)),
         changes,
     )
 }
@@ -452,10 +464,19 @@ fn scram_credentials(
         let mechanism = name_of(mechanism, &["UNKNOWN", "SCRAM-SHA-256", "SCRAM-SHA-512"]);
         (format!("User:{user}"), [format!("{verb} {mechanism}")])
     };
-    let deleted = request.deletions.iter().map(|it| change(&it.name, "delete", it.mechanism));
-    let set = request.upsertions.iter().map(|it| change(&it.name, "set", it.mechanism));
+    let deleted = request
+        .deletions
+        .iter()
+        .map(|deletion| change(&deletion.name, "delete", deletion.mechanism));
+    let set = request
+        .upsertions
+        .iter()
+        .map(|upsertion| change(&upsertion.name, "set", upsertion.mechanism));
 
-    let results = response.results.iter().map(|it| (|| format!("User:{}", it.user), it.error_code));
+    let results = response
+        .results
+        .iter()
+        .map(|result| (|| format!("User:{}", result.user), result.error_code));
     with_details(filter, results, deleted.chain(set))
 }
 
@@ -519,17 +540,18 @@ fn created_acls(
     response: &CreateAclsResponse,
 ) -> Vec<Item> {
     let results = request.creations.iter().zip(&response.results);
-    let created = results.filter(|(_, it)| filter.accepts(it.error_code)).map(|(acl, result)| {
-        let fields = AclFields {
-            resource: (acl.resource_type, Some(&acl.resource_name)),
-            pattern_type: acl.resource_pattern_type,
-            principal: Some(&acl.principal),
-            host: Some(&acl.host),
-            operation: acl.operation,
-            permission: acl.permission_type,
-        };
-        fields.to_item(result.error_code)
-    });
+    let created =
+        results.filter(|(_, result)| filter.accepts(result.error_code)).map(|(acl, result)| {
+            let fields = AclFields {
+                resource: (acl.resource_type, Some(&acl.resource_name)),
+                pattern_type: acl.resource_pattern_type,
+                principal: Some(&acl.principal),
+                host: Some(&acl.host),
+                operation: acl.operation,
+                permission: acl.permission_type,
+            };
+            fields.to_item(result.error_code)
+        });
     created.collect()
 }
 
@@ -553,7 +575,7 @@ fn deleted_acls(
             items.push(fields.to_item(result.error_code));
         }
 
-        for acl in result.matching_acls.iter().filter(|it| item_filter.accepts(it.error_code)) {
+        for acl in result.matching_acls.iter().filter(|acl| item_filter.accepts(acl.error_code)) {
             let fields = AclFields {
                 resource: (acl.resource_type, Some(&acl.resource_name)),
                 pattern_type: acl.pattern_type,

@@ -226,7 +226,9 @@ impl AuditEvent {
             }
             Request::UpdateFeatures(request) => self.is_validation = request.validate_only,
 
-            Request::DeleteTopics(request) if request.topics.iter().any(|it| it.name.is_none()) => {
+            Request::DeleteTopics(request)
+                if request.topics.iter().any(|topic| topic.name.is_none()) =>
+            {
                 self.metadata = Some(Box::new(image.clone()));
             }
             Request::RenewDelegationToken(_) | Request::ExpireDelegationToken(_) => {
@@ -276,9 +278,9 @@ impl AuditEvent {
                 response.topics.iter_mut().for_each(|topic| topic.configs = None);
             }
             RequestOutcome::Responded(Response::DescribeConfigs(response)) => {
-                response.results.retain(|it| {
+                response.results.retain(|result| {
                     matches!(
-                        AuditResult::from_error_code(it.error_code),
+                        AuditResult::from_error_code(result.error_code),
                         Some(AuditResult::Denied(_))
                     )
                 });

@@ -128,7 +128,8 @@ impl RejectionLimiter {
     pub fn take_suppressed_lines(&mut self) -> Vec<SuppressedLines> {
         let mut suppressed = Vec::new();
         for (key, count) in self.lines.take_all() {
-            let source = key.source.map(|(it, api)| (format!("{:.500}", it.to_string()), api));
+            let source =
+                key.source.map(|(principal, api)| (format!("{:.500}", principal.to_string()), api));
             suppressed.push(SuppressedLines { is_denial: key.is_denial, source, count });
         }
         suppressed

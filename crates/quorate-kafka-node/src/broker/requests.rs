@@ -175,7 +175,8 @@ impl BrokerNode {
             self.events.push_back(NodeEvent::Fault(fault).into());
         }
 
-        let has_stopped = self.outputs.iter().any(|it| matches!(it, NodeOutput::Stopped { .. }));
+        let has_stopped =
+            self.outputs.iter().any(|output| matches!(output, NodeOutput::Stopped { .. }));
         self.clients.router.denials.drain_events(now, has_stopped, &mut self.events);
     }
 }

@@ -80,7 +80,8 @@ impl PendingAudits {
         let view = permissions.view;
         let mut event = Box::new(AuditEvent::new(api, permissions.context, broker.cloned()));
         if is_administrative(api) {
-            let token_key = view.config().delegation_tokens.as_ref().map(|it| &it.secret_key);
+            let token_key =
+                view.config().delegation_tokens.as_ref().map(|tokens| &tokens.secret_key);
             event.set_request(request, body, view.image, token_key);
         }
 

@@ -70,7 +70,8 @@ impl<'a> Permissions<'a> {
                     (ApiError::new(error.code, &reason), reason)
                 }
                 None => {
-                    let other = alternative.map(|it| format!(", or {}", it.acl_text()));
+                    let other =
+                        alternative.map(|permission| format!(", or {}", permission.acl_text()));
                     let other = other.unwrap_or_default();
                     (error, format!("it requires {needed} on the cluster{other}"))
                 }

@@ -37,7 +37,9 @@ impl CrashDetector {
         match request {
             Request::BrokerHeartbeat(heartbeat) => {
                 let broker = view.image.broker(NodeId(heartbeat.broker_id));
-                if let Some(broker) = broker.filter(|it| it.epoch.0 == heartbeat.broker_epoch) {
+                if let Some(broker) =
+                    broker.filter(|broker| broker.epoch.0 == heartbeat.broker_epoch)
+                {
                     let own_address = view.image.advertised_address(broker.id);
                     self.on_heartbeat(now, broker, own_address, conn, &context.host);
                 }
@@ -118,7 +120,7 @@ impl CrashDetector {
             let before = delta.before().broker(*id);
             let after = delta.after().broker(*id);
             let Some(broker) =
-                after.filter(|it| before.is_some_and(|before| before.epoch == it.epoch))
+                after.filter(|after| before.is_some_and(|before| before.epoch == after.epoch))
             else {
                 continue;
             };

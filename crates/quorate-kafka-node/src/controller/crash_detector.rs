@@ -175,7 +175,7 @@ impl WatchedBroker {
     }
 
     fn confirm(&mut self, advertised: &Address, accepted: Address) {
-        if let Some(at) = self.unconfirmed.iter().position(|it| it == advertised) {
+        if let Some(at) = self.unconfirmed.iter().position(|address| address == advertised) {
             self.unconfirmed.remove(at);
             self.confirmed.push(accepted);
         }
@@ -183,7 +183,8 @@ impl WatchedBroker {
 
     /// The listeners whose refusal shows a crash.
     fn deciding_listeners(&self) -> Vec<Address> {
-        let is_direct = |it: &&Address| self.source.is_some() && parse_ip(&it.host) == self.source;
+        let is_direct =
+            |listener: &&Address| self.source.is_some() && parse_ip(&listener.host) == self.source;
         let direct: Vec<Address> = self.confirmed.iter().filter(is_direct).cloned().collect();
         if direct.is_empty() { self.confirmed.clone() } else { direct }
     }
@@ -292,8 +293,10 @@ impl CrashDetector {
             return;
         }
 
-        let suspect =
-            self.suspects.iter_mut().find(|(_, it)| it.next == NextStep::AwaitProbe(probe));
+        let suspect = self
+            .suspects
+            .iter_mut()
+            .find(|(_, suspect)| suspect.next == NextStep::AwaitProbe(probe));
         let Some((&id, suspect)) = suspect else {
             return;
         };
@@ -473,7 +476,8 @@ fn can_be_watched(broker: &BrokerRegistration) -> bool {
 /// The addresses of a broker's listeners, and the address for its own protocol.
 fn advertised_addresses(broker: &BrokerRegistration, own_address: Option<&str>) -> Vec<Address> {
     let own = own_address.and_then(parse_own_address);
-    let listeners = broker.endpoints.iter().map(|it| Address::new(it.host.clone(), it.port));
+    let listeners =
+        broker.endpoints.iter().map(|endpoint| Address::new(endpoint.host.clone(), endpoint.port));
     own.into_iter().chain(listeners).take(LISTENERS_MAX).collect()
 }
 

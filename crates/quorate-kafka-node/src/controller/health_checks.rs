@@ -154,7 +154,9 @@ impl HealthChecks {
 
     /// The reads that would confirm the checks have failed with the epoch.
     pub(super) fn on_leader_changed(&mut self, now: Now, node: &CheckedNode<'_>) {
-        for check in self.pending.iter_mut().filter(|it| !matches!(it.stage, Stage::Scanning(_))) {
+        for check in
+            self.pending.iter_mut().filter(|check| !matches!(check.stage, Stage::Scanning(_)))
+        {
             check.stage = node.start_scan(now, &check.request, None);
         }
     }
@@ -199,7 +201,7 @@ impl HealthChecks {
         }
 
         if let Some(oldest) =
-            self.pending.iter().position(|it| matches!(it.stage, Stage::Scanning(_)))
+            self.pending.iter().position(|check| matches!(check.stage, Stage::Scanning(_)))
             && let Stage::Scanning(scan) = &mut self.pending[oldest].stage
             && node.run_scan_step(now, scan)
             && let HealthCheck { to, request, context, stage: Stage::Scanning(scan) } =
@@ -233,7 +235,7 @@ impl CheckedNode<'_> {
         let sessions = self.replica.engine.soft_state().map(|state| &state.managers.sessions);
         let active = self.published.image.brokers().filter(|broker| broker.is_active());
         active.map(|broker| broker.id).filter(move |id| {
-            let last_heartbeat = sessions.and_then(|it| it.get(*id)?.last_heartbeat);
+            let last_heartbeat = sessions.and_then(|sessions| sessions.get(*id)?.last_heartbeat);
             Some(*id) != without && last_heartbeat <= Some(since)
         })
     }
@@ -263,7 +265,8 @@ impl CheckedNode<'_> {
             report.notes.extend(self.probing_worker_notes(without));
 
             let is_silent = |id| silent_brokers.is_some_and(|silent| silent.contains(&id));
-            let active = image.brokers().filter(|broker| broker.is_active()).map(|it| it.id);
+            let active =
+                image.brokers().filter(|broker| broker.is_active()).map(|broker| broker.id);
             let candidates =
                 OwnerCandidates::new(image, |id| (!is_silent(id)).then(|| self.worker_rank(id)));
             Outage {
@@ -301,10 +304,11 @@ impl CheckedNode<'_> {
     /// they can open one.
     fn probing_worker_notes(&self, without: NodeId) -> Vec<String> {
         let image = &self.published.image;
-        let others =
-            image.brokers().filter(|it| it.worker.is_some() && it.is_active() && it.id != without);
-        let probing = others.filter(|it| {
-            image.worker(without).is_some() && self.worker_rank(it.id) == WorkerRank::Probing
+        let others = image
+            .brokers()
+            .filter(|broker| broker.worker.is_some() && broker.is_active() && broker.id != without);
+        let probing = others.filter(|other| {
+            image.worker(without).is_some() && self.worker_rank(other.id) == WorkerRank::Probing
         });
 
         let note = |id| {
@@ -312,7 +316,7 @@ impl CheckedNode<'_> {
                 "Worker {id} counts, but has not passed its trial yet; `quorate shards move` can try it first."
             )
         };
-        probing.take(MAX_EXAMPLES).map(|it| note(it.id)).collect()
+        probing.take(MAX_EXAMPLES).map(|worker| note(worker.id)).collect()
     }
 
     /// What an offline partition waits for, if this controller is active.
@@ -367,7 +371,8 @@ impl CheckedNode<'_> {
         let authorizer = self.view().authorizer_for(context);
         for problem in &mut problems {
             let examples = &mut problem.partitions.examples;
-            examples.retain(|it| authorizer.allows_topic(AclOperation::DESCRIBE, &it.topic));
+            examples
+                .retain(|example| authorizer.allows_topic(AclOperation::DESCRIBE, &example.topic));
         }
         if request.without().is_none() {
             let status = self.replica.engine.soft_state().map(|soft| soft.balancer.status());
@@ -431,11 +436,14 @@ impl CheckedNode<'_> {
             certificate_problems(node, &certificates, now.wall, Duration::from_millis(warning_ms));
 
         let raft = self.replica.quorum.raft();
-        let directory_id = |key: ReplicaKey| key.directory.map_or(Uuid::ZERO, |it| it.0);
+        let directory_id =
+            |key: ReplicaKey| key.directory.map_or(Uuid::ZERO, |directory| directory.0);
         let voters = raft.voters().replica_keys().map(|key| VoterAddress {
             id: key.id.0,
             directory_id: directory_id(key),
-            address: self.voter_address(key.id, &context.listener).map(|it| it.to_string()),
+            address: self
+                .voter_address(key.id, &context.listener)
+                .map(|address| address.to_string()),
             ..Default::default()
         });
         let known = self.split_brain.known_controllers(&context.listener, self.view());
@@ -464,7 +472,7 @@ impl CheckedNode<'_> {
     /// voter set.
     fn voter_address(&self, id: NodeId, listener: &str) -> Option<Address> {
         let endpoints = &self.replica.quorum.raft().voters().get(id)?.endpoints;
-        if let Some(endpoint) = endpoints.iter().find(|it| it.name == listener) {
+        if let Some(endpoint) = endpoints.iter().find(|endpoint| endpoint.name == listener) {
             return Some(Address::from(endpoint));
         }
         self.registered_address(id, listener)
@@ -472,7 +480,7 @@ impl CheckedNode<'_> {
 
     fn registered_address(&self, id: NodeId, listener: &str) -> Option<Address> {
         let registered = &self.published.image.controller(id)?.endpoints;
-        let endpoint = registered.iter().find(|it| it.name == listener)?;
+        let endpoint = registered.iter().find(|endpoint| endpoint.name == listener)?;
         Some(Address::new(endpoint.host.clone(), endpoint.port))
     }
 
@@ -491,7 +499,8 @@ fn outage_notes(
     silent_brokers: Option<&BTreeSet<NodeId>>,
     default_min_isr: usize,
 ) -> Vec<String> {
-    let inactive = broker_problems(image).into_iter().filter(|it| it.node != Some(without));
+    let inactive =
+        broker_problems(image).into_iter().filter(|problem| problem.node != Some(without));
     let mut notes: Vec<String> = inactive.map(|problem| format!("{}.", problem.summary)).collect();
 
     let silent = silent_brokers.into_iter().flatten().take(MAX_EXAMPLES);

@@ -152,7 +152,8 @@ impl KRaftVersionUpgrades {
 
     /// Takes the responses of the upgrades whose records are before `high_watermark`.
     pub(super) fn take_committed(&mut self, high_watermark: Offset) -> Vec<(Responder, Response)> {
-        let committed = self.waiting_for_commit.extract_if(.., |it| it.end <= high_watermark);
+        let committed =
+            self.waiting_for_commit.extract_if(.., |upgrade| upgrade.end <= high_watermark);
         committed.map(|pending| (pending.to, pending.response.into())).collect()
     }
 

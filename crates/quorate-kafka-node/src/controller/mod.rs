@@ -462,7 +462,9 @@ impl ControllerNode {
 
     /// Reports a panic of the user's authorizer. The client has seen only a denial.
     fn report_authorizer_fault(&mut self, now: MonoTime) {
-        if let Some(fault) = self.config().plugins.authorizer().and_then(|it| it.take_fault(now)) {
+        if let Some(fault) =
+            self.config().plugins.authorizer().and_then(|authorizer| authorizer.take_fault(now))
+        {
             self.events.push(NodeEvent::Fault(fault));
         }
     }

@@ -74,7 +74,8 @@ impl Permissions<'_> {
                 // Without a replica id the directory names no replica. A recovered quorum needs it
                 // to spare a newer log.
                 if fetching_replica(fetch).is_some() {
-                    let partitions = fetch.topics.iter_mut().flat_map(|it| &mut it.partitions);
+                    let partitions =
+                        fetch.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
                     partitions.for_each(|partition| partition.replica_directory_id = Uuid::ZERO);
                 }
 
@@ -84,7 +85,7 @@ impl Permissions<'_> {
                 return self.authorize_fetch_epoch(fetch);
             }
             Request::FetchSnapshot(fetch) => {
-                let partitions = fetch.topics.iter_mut().flat_map(|it| &mut it.partitions);
+                let partitions = fetch.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
                 partitions.for_each(|partition| partition.replica_directory_id = Uuid::ZERO);
                 return self.authorize_replica_id(fetch.replica_id);
             }

@@ -189,7 +189,8 @@ impl ControllerRegistrationManager {
             return None;
         }
 
-        let addresses = other.endpoints.iter().map(|it| format!("{}:{}", it.host, it.port));
+        let addresses =
+            other.endpoints.iter().map(|endpoint| format!("{}:{}", endpoint.host, endpoint.port));
         Some(format!(
             "another process registers as controller {}: it runs at {}; stop one of the two, or give it an \
              id of its own",

@@ -424,7 +424,8 @@ impl ControllerNode {
         self.clients.audits.on_leader_changed(&mut self.events);
 
         let responses = self.replica.engine.pending_responses();
-        for (id, response) in Vec::from_iter(responses.map(|(id, it)| (id, it.clone()))) {
+        for (id, response) in Vec::from_iter(responses.map(|(id, response)| (id, response.clone())))
+        {
             self.audit_uncommitted_response(id, response);
         }
         self.clients.audits.abandon_all(&mut self.events);
@@ -536,5 +537,5 @@ impl ControllerNode {
 /// voter with its id.
 fn can_be_joined(status: &NodeStatus, version: KRaftVersion) -> bool {
     version > KRaftVersion::STATIC
-        || status.bootstrap().is_some_and(|it| !it.initial_voters.is_empty())
+        || status.bootstrap().is_some_and(|bootstrap| !bootstrap.initial_voters.is_empty())
 }

@@ -130,15 +130,18 @@ impl SplitBrainDetector {
         listener: &str,
         view: ControllerView<'_>,
     ) -> BTreeSet<Address> {
-        let registered = view.image.controllers().flat_map(|it| &it.endpoints);
+        let registered = view.image.controllers().flat_map(|controller| &controller.endpoints);
         let registered = registered.filter(|endpoint| endpoint.name == listener);
-        let registered = registered.map(|it| Address::new(it.host.clone(), it.port));
+        let registered =
+            registered.map(|endpoint| Address::new(endpoint.host.clone(), endpoint.port));
 
         // These addresses are those of the controllers' own listener.
         let config = view.replica.quorum.config();
-        let named = self.peers.values().filter_map(|it| it.other_leader.as_ref());
-        let others =
-            config.bootstrap_servers.iter().chain(named.filter_map(|it| it.address.as_ref()));
+        let named = self.peers.values().filter_map(|peer| peer.other_leader.as_ref());
+        let others = config
+            .bootstrap_servers
+            .iter()
+            .chain(named.filter_map(|leader| leader.address.as_ref()));
         let others = others.filter(|_| listener == config.listener).cloned();
         others.chain(registered).take(ADDRESSES_MAX).collect()
     }
@@ -182,9 +185,9 @@ impl SplitBrainDetector {
         let is_served = named.as_ref().is_some_and(|(_, is_served)| *is_served);
         let other_leader = named
             .map(|(leader, _)| leader)
-            .filter(|it| !is_own_leadership(&view.replica.quorum, it));
+            .filter(|leader| !is_own_leadership(&view.replica.quorum, leader));
 
-        let Some(peer) = self.peers.values_mut().find(|it| it.request_id == id) else {
+        let Some(peer) = self.peers.values_mut().find(|peer| peer.request_id == id) else {
             return;
         };
         if is_served && peer.other_leader.is_some() {
@@ -225,7 +228,7 @@ fn is_own_leadership(quorum: &Quorum, leader: &NamedLeader) -> bool {
 
 fn is_own_address(quorum: &Quorum, address: &Address) -> bool {
     let own = &quorum.config().raft;
-    let in_voter_set = quorum.raft().voters().get(own.local.id).map(|it| &it.endpoints);
+    let in_voter_set = quorum.raft().voters().get(own.local.id).map(|voter| &voter.endpoints);
     let mut endpoints = own.endpoints.iter().chain(in_voter_set.into_iter().flatten());
     endpoints.any(|endpoint| Address::from(endpoint) == *address)
 }
@@ -242,8 +245,9 @@ fn named_leader(response: &FetchResponse) -> Option<(NamedLeader, bool)> {
     let partition = response.responses.first()?.partitions.first()?;
     let id = NodeId::from_wire(partition.current_leader.leader_id)?;
     let endpoint = response.node_endpoints.iter().find(|endpoint| endpoint.node_id == id.0);
-    let address =
-        endpoint.and_then(|it| Some(Address::new(it.host.clone(), u16::try_from(it.port).ok()?)));
+    let address = endpoint.and_then(|endpoint| {
+        Some(Address::new(endpoint.host.clone(), u16::try_from(endpoint.port).ok()?))
+    });
 
     let leader = NamedLeader { id, epoch: Epoch(partition.current_leader.leader_epoch), address };
     Some((leader, partition.error_code.is_none()))

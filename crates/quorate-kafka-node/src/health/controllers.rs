@@ -71,10 +71,12 @@ pub(crate) fn split_brain_problem<'a>(
 /// disagreements between their reports. If a report reveals the cause of a problem, the cause
 /// replaces the symptom. Several reports may come from the same controller.
 pub fn add_controller_problems(problems: &mut Vec<Problem>, reports: &[&HealthReport]) {
-    let by_process: BTreeMap<_, _> =
-        reports.iter().map(|it| ((it.node_id, it.incarnation_id, it.epoch), *it)).collect();
+    let by_process: BTreeMap<_, _> = reports
+        .iter()
+        .map(|report| ((report.node_id, report.incarnation_id, report.epoch), *report))
+        .collect();
     let mut found: Vec<Problem> =
-        by_process.values().flat_map(|it| &it.own_problems).map(Problem::from).collect();
+        by_process.values().flat_map(|report| &report.own_problems).map(Problem::from).collect();
 
     // Both a voter and its leader may report its address.
     let mut reported = BTreeSet::new();
@@ -83,25 +85,27 @@ pub fn add_controller_problems(problems: &mut Vec<Problem>, reports: &[&HealthRe
     });
 
     // One problem names all leaders. They may not have noticed each other yet.
-    let leads = |it: &&HealthReport| it.has_leader && it.leader_id == it.node_id;
+    let leads = |report: &&HealthReport| report.has_leader && report.leader_id == report.node_id;
     let leaders: Vec<&HealthReport> = by_process.values().copied().filter(leads).collect();
-    let latest = leaders.iter().copied().max_by_key(|it| it.epoch);
+    let latest = leaders.iter().copied().max_by_key(|report| report.epoch);
     if let Some(latest) = latest {
         if leaders.iter().any(|other| is_other_quorum(other, latest)) {
-            found.retain(|it| it.kind != ProblemKind::SplitBrain);
+            found.retain(|problem| problem.kind != ProblemKind::SplitBrain);
             found.insert(0, several_leaders_problem(&leaders));
         } else {
-            found.extend(by_process.values().filter_map(|it| other_leader_problem(it, latest)));
+            found.extend(
+                by_process.values().filter_map(|report| other_leader_problem(report, latest)),
+            );
         }
     }
 
     // Its peers see only that such a voter is silent, and would blame the network.
-    let failed = found.iter().filter(|it| it.kind == ProblemKind::FailedStorage);
-    let failed: BTreeSet<_> = failed.map(|it| it.node).collect();
-    problems.retain(|it| {
+    let failed = found.iter().filter(|problem| problem.kind == ProblemKind::FailedStorage);
+    let failed: BTreeSet<_> = failed.map(|problem| problem.node).collect();
+    problems.retain(|problem| {
         let is_symptom =
-            matches!(it.kind, ProblemKind::SilentVoter | ProblemKind::LaggingController);
-        !is_symptom || !failed.contains(&it.node)
+            matches!(problem.kind, ProblemKind::SilentVoter | ProblemKind::LaggingController);
+        !is_symptom || !failed.contains(&problem.node)
     });
     problems.splice(..0, found);
 }
@@ -117,7 +121,7 @@ fn is_other_quorum(leader: &HealthReport, latest: &HealthReport) -> bool {
 
 fn several_leaders_problem(leaders: &[&HealthReport]) -> Problem {
     let describe = |leader: &&HealthReport| {
-        let address = voter_entry(leader, leader.node_id).and_then(|it| it.address.as_ref());
+        let address = voter_entry(leader, leader.node_id).and_then(|voter| voter.address.as_ref());
         let at = address.map(|address| format!(" at {address}")).unwrap_or_default();
         format!("controller {}{at} leads in epoch {}", leader.node_id, leader.epoch)
     };

@@ -8,15 +8,15 @@ use super::{PartitionExample, PartitionList, Problem, ProblemKind};
 impl From<Problem> for ProblemData {
     fn from(problem: Problem) -> ProblemData {
         let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
-        let examples = problem.partitions.examples.iter().map(|it| PartitionExampleData {
-            topic: it.topic.to_string(),
-            index: it.index,
-            leader_id: NodeId::to_wire(it.leader),
-            replicas: ids(&it.replicas),
-            isr: ids(&it.isr),
-            min_isr: i32::try_from(it.min_isr).unwrap_or(i32::MAX),
-            shard_state: it.shard_state.clone().unwrap_or_default(),
-            offline_reason: it.offline_reason.clone().unwrap_or_default(),
+        let examples = problem.partitions.examples.iter().map(|example| PartitionExampleData {
+            topic: example.topic.to_string(),
+            index: example.index,
+            leader_id: NodeId::to_wire(example.leader),
+            replicas: ids(&example.replicas),
+            isr: ids(&example.isr),
+            min_isr: i32::try_from(example.min_isr).unwrap_or(i32::MAX),
+            shard_state: example.shard_state.clone().unwrap_or_default(),
+            offline_reason: example.offline_reason.clone().unwrap_or_default(),
             ..Default::default()
         });
         ProblemData {
@@ -34,15 +34,16 @@ impl From<Problem> for ProblemData {
 impl From<&ProblemData> for Problem {
     fn from(data: &ProblemData) -> Problem {
         let nodes = |ids: &[i32]| ids.iter().copied().map(NodeId).collect();
-        let examples = data.partitions.iter().map(|it| PartitionExample {
-            topic: it.topic.as_str().into(),
-            index: it.index,
-            leader: NodeId::from_wire(it.leader_id),
-            replicas: nodes(&it.replicas),
-            isr: nodes(&it.isr),
-            min_isr: usize::try_from(it.min_isr).unwrap_or(0),
-            shard_state: Some(it.shard_state.clone()).filter(|state| !state.is_empty()),
-            offline_reason: Some(it.offline_reason.clone()).filter(|reason| !reason.is_empty()),
+        let examples = data.partitions.iter().map(|example| PartitionExample {
+            topic: example.topic.as_str().into(),
+            index: example.index,
+            leader: NodeId::from_wire(example.leader_id),
+            replicas: nodes(&example.replicas),
+            isr: nodes(&example.isr),
+            min_isr: usize::try_from(example.min_isr).unwrap_or(0),
+            shard_state: Some(example.shard_state.clone()).filter(|state| !state.is_empty()),
+            offline_reason: Some(example.offline_reason.clone())
+                .filter(|reason| !reason.is_empty()),
         });
         Problem {
             kind: ProblemKind::from_name(&data.kind),

@@ -120,9 +120,9 @@ pub(crate) fn lookup_problem(
 /// [`MAX_EXAMPLES`] of each are named. A detail is text from a worker, and can name topics.
 pub fn broker_problems(image: &MetadataImage) -> Vec<Problem> {
     // A worker that leaves still serves its shards. If they do not move, they are reported.
-    let mut inactive = image
-        .brokers()
-        .filter(|it| it.fenced || (it.in_controlled_shutdown && it.worker.is_none()));
+    let mut inactive = image.brokers().filter(|broker| {
+        broker.fenced || (broker.in_controlled_shutdown && broker.worker.is_none())
+    });
 
     let mut problems = Vec::new();
     for broker in inactive.by_ref().take(MAX_EXAMPLES) {
@@ -165,8 +165,11 @@ pub fn certificate_problems(
     warning_period: Duration,
 ) -> Vec<Problem> {
     // Several listeners and the outbound connections often share one certificate.
-    let own = certificates.loaded.iter().filter(|it| it.store == CertificateStore::Key);
-    let distinct: BTreeSet<_> = own.map(|it| (it.expires, &it.subject, &it.serial)).collect();
+    let own =
+        certificates.loaded.iter().filter(|certificate| certificate.store == CertificateStore::Key);
+    let distinct: BTreeSet<_> = own
+        .map(|certificate| (certificate.expires, &certificate.subject, &certificate.serial))
+        .collect();
 
     let mut problems = Vec::new();
     for (expires, subject, serial) in distinct {

@@ -21,7 +21,11 @@ pub(crate) const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 /// `min.insync.replicas` in the controller's properties file, or else Kafka's default.
 pub fn default_min_isr(config: &ControllerConfig) -> usize {
-    config.static_configs.get(MIN_INSYNC_REPLICAS).and_then(|it| parse_min_isr(it)).unwrap_or(1)
+    config
+        .static_configs
+        .get(MIN_INSYNC_REPLICAS)
+        .and_then(|value| parse_min_isr(value))
+        .unwrap_or(1)
 }
 
 fn parse_min_isr(value: &str) -> Option<usize> {

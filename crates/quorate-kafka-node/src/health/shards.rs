@@ -74,17 +74,21 @@ impl ShardTimers {
         self.deletions = image.topics_being_deleted().map(since).collect();
 
         let is_recent = |(_, at): &(MonoTime, MonoTime)| now.since(*at) < UNSERVED_TIME_MAX;
-        while let Some(outdated) = self.reopened.first_entry().filter(|it| !is_recent(it.get())) {
+        while let Some(outdated) =
+            self.reopened.first_entry().filter(|entry| !is_recent(entry.get()))
+        {
             outdated.remove();
         }
 
         for change in delta.partitions() {
             let topic = image.topics().by_id(change.key.topic);
-            let shard = change.after.filter(|_| topic.is_some_and(|it| it.is_single_owner()));
+            let shard = change.after.filter(|_| topic.is_some_and(|topic| topic.is_single_owner()));
             let phase = shard.as_ref().map(ShardPhase::of);
 
-            if phase.is_some_and(|it| it.serving_owner().is_none() && it != ShardPhase::Deleted) {
-                let owner = change.before.as_ref().and_then(|it| it.leader);
+            if phase.is_some_and(|phase| {
+                phase.serving_owner().is_none() && phase != ShardPhase::Deleted
+            }) {
+                let owner = change.before.as_ref().and_then(|before| before.leader);
                 let earlier = owner.and_then(|owner| time_without_lease(delta.before(), owner));
                 let is_planned = matches!(phase, Some(ShardPhase::Closing { .. }));
                 let since = match self.reopened.remove(&change.key).filter(is_recent) {
@@ -121,8 +125,8 @@ impl ShardTimers {
 /// A worker is ejected for a missing lease after a whole session, so its shards have been unserved
 /// for at least that long.
 fn time_without_lease(image: &MetadataImage, worker: NodeId) -> Option<Duration> {
-    image.worker_ejection(worker).filter(|it| it.cause == EjectionCause::NoLease)?;
-    image.worker(worker).map(|it| it.session_timeout)
+    image.worker_ejection(worker).filter(|ejection| ejection.cause == EjectionCause::NoLease)?;
+    image.worker(worker).map(|info| info.session_timeout)
 }
 
 /// The shards and the deletions that take too long, as one controller has timed them.
@@ -221,7 +225,7 @@ fn problem(
 /// worker, and can name topics.
 pub(super) fn ejection_problems(image: &MetadataImage) -> Vec<Problem> {
     let unfenced =
-        image.ejected_workers().filter(|id| image.broker(*id).is_some_and(|it| !it.fenced));
+        image.ejected_workers().filter(|id| image.broker(*id).is_some_and(|broker| !broker.fenced));
     let mut ejected = unfenced.filter_map(|id| Some((id, image.worker_ejection(id)?)));
 
     let mut problems = Vec::new();
@@ -259,7 +263,9 @@ pub(super) struct ShardCheck {
 impl ShardCheck {
     pub(super) fn new(image: &MetadataImage, overdue: OverdueShards) -> ShardCheck {
         let lacks_lease = |id: &NodeId| {
-            image.worker_ejection(*id).is_some_and(|it| it.cause == EjectionCause::NoLease)
+            image
+                .worker_ejection(*id)
+                .is_some_and(|ejection| ejection.cause == EjectionCause::NoLease)
         };
         ShardCheck {
             overdue,
@@ -288,13 +294,14 @@ impl ShardCheck {
         let is_unowned = phase == ShardPhase::Unowned;
         let overdue_time = self.overdue.shards.get(&id);
         let lacks_lease =
-            phase.serving_owner().is_some_and(|it| self.workers_without_lease.contains(&it));
+            phase.serving_owner().is_some_and(|owner| self.workers_without_lease.contains(&owner));
 
         // The reason why it had no owner is outdated when it has one.
         let failure = image.shard_failure(id).filter(|failure| {
             phase.serving_owner().is_none() && (is_unowned || failure.worker.is_some())
         });
-        let is_quarantined = is_unowned && failure.as_ref().is_some_and(|it| it.is_quarantined());
+        let is_quarantined =
+            is_unowned && failure.as_ref().is_some_and(|failure| failure.is_quarantined());
         let obstacle = self.obstacle.as_ref().filter(|_| is_unowned && !is_quarantined);
 
         let list = match &failure {
@@ -352,7 +359,8 @@ impl ShardCheck {
 
         // The stop of another node makes an outage of shards no worse, and controllers are stopped
         // after their workers.
-        let has_live_owner = phase.owner().is_some_and(|it| outage.live_brokers.contains(&it));
+        let has_live_owner =
+            phase.owner().is_some_and(|owner| outage.live_brokers.contains(&owner));
         if !outage.stops_worker && (has_live_owner || phase == ShardPhase::Unowned) {
             return;
         }

@@ -47,7 +47,9 @@ pub fn attribute_to_slow_controllers(
     };
 
     for problem in problems {
-        if let Some(start) = MISLEADING_ADVICE.iter().find_map(|it| problem.summary.find(it)) {
+        if let Some(start) =
+            MISLEADING_ADVICE.iter().find_map(|advice| problem.summary.find(advice))
+        {
             let symptom = problem.summary[..start].trim_end_matches([' ', '.', ':', ';']);
             problem.summary = format!("{symptom}. The likely cause is {cause}; fix that first");
         }
@@ -62,18 +64,19 @@ fn cause_of_slow_commits(
     voters: &BTreeSet<NodeId>,
 ) -> Option<String> {
     use ProblemKind::{FailedStorage, SilentVoter, SlowDisk, SlowLink};
-    let of_voters = problems.iter().filter(|it| it.node.is_some_and(|id| voters.contains(&id)));
+    let of_voters =
+        problems.iter().filter(|problem| problem.node.is_some_and(|id| voters.contains(&id)));
 
     let impaired: BTreeSet<_> = of_voters
         .clone()
-        .filter(|it| matches!(it.kind, SlowDisk | SlowLink | SilentVoter | FailedStorage))
-        .map(|it| it.node)
+        .filter(|problem| matches!(problem.kind, SlowDisk | SlowLink | SilentVoter | FailedStorage))
+        .map(|problem| problem.node)
         .collect();
     let has_healthy_majority = impaired.len() * 2 < voters.len();
 
     let cause = of_voters
-        .filter(|it| matches!(it.kind, SlowDisk | SlowLink))
-        .find(|it| it.node == leader || !has_healthy_majority)?;
+        .filter(|problem| matches!(problem.kind, SlowDisk | SlowLink))
+        .find(|problem| problem.node == leader || !has_healthy_majority)?;
     let part = if cause.kind == SlowDisk { "disk" } else { "link" };
     Some(format!("the slow {part} of controller {}", cause.node?))
 }

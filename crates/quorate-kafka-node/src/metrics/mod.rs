@@ -147,14 +147,15 @@ impl ControllerMetrics {
             ejection: image
                 .worker_ejection(broker.id)
                 .filter(|_| !broker.fenced)
-                .map(|it| it.cause),
+                .map(|ejection| ejection.cause),
         });
 
         // A deleted shard has no owner while the others of its topic close.
         let deleted = image.topics_being_deleted().filter_map(|id| topics.by_id(id));
         let deleted = deleted.flat_map(|topic| topic.partitions());
         let deleted_count = deleted.filter(|(_, shard)| shard.leader.is_none()).count();
-        let marked_count = |mark| image.marked_brokers().filter(|(_, it)| *it == mark).count();
+        let marked_count =
+            |mark| image.marked_brokers().filter(|(_, other)| *other == mark).count();
 
         ControllerMetrics {
             brokers: brokers.collect(),

@@ -58,7 +58,7 @@ impl<'a> MoveChecker<'a> {
         let mut checker = MoveChecker {
             view,
             limits: *limits,
-            brokers: view.brokers.iter().map(|it| (it.broker.id, it)).collect(),
+            brokers: view.brokers.iter().map(|entry| (entry.broker.id, entry)).collect(),
             topics: view.topics.iter().map(|topic| (topic.id, topic)).collect(),
             admitted: BTreeSet::new(),
             shard_room: view.shard_room(),
@@ -84,7 +84,8 @@ impl<'a> MoveChecker<'a> {
         if self.admitted.contains(&(next.topic, next.partition)) {
             return Err(InvalidMove::NotMovable);
         }
-        let target = self.brokers.get(&next.to).filter(|it| it.state == BrokerAvailability::Active);
+        let target =
+            self.brokers.get(&next.to).filter(|broker| broker.state == BrokerAvailability::Active);
         let target = *target.ok_or(InvalidMove::WrongTarget)?;
 
         match topic.shards.binary_search_by_key(&next.partition, |shard| shard.index) {
@@ -136,7 +137,8 @@ impl<'a> MoveChecker<'a> {
 
     /// The rules are about the list of replicas, which an election does not change.
     fn admit_leader(&mut self, topic: &TopicView<'_>, next: &Move) -> Result<(), InvalidMove> {
-        let at = topic.partitions.binary_search_by_key(&next.partition, |it| it.index);
+        let at =
+            topic.partitions.binary_search_by_key(&next.partition, |partition| partition.index);
         let partition = &topic.partitions[at.map_err(|_| InvalidMove::WrongSource)?];
         if partition.leader != next.from || next.from == next.to {
             return Err(InvalidMove::WrongSource);

@@ -51,7 +51,11 @@ struct LeaderMoves<'a> {
 
 impl<'a> LeaderMoves<'a> {
     fn new(view: &'a ClusterView<'a>, limits: &MoveLimits) -> LeaderMoves<'a> {
-        let brokers = view.brokers.iter().filter(|it| !it.is_worker).map(|it| (it.broker.id, it));
+        let brokers = view
+            .brokers
+            .iter()
+            .filter(|entry| !entry.is_worker)
+            .map(|entry| (entry.broker.id, entry));
         LeaderMoves {
             view,
             brokers: brokers.collect(),
@@ -127,12 +131,15 @@ impl<'a> LeaderMoves<'a> {
     ) -> Option<NodeId> {
         let violations = |leader: NodeId| {
             let known = partition.replicas.iter().filter_map(|id| self.brokers.get(id));
-            let mut replicas: Vec<&UsableBroker> = known.map(|it| &it.broker).collect();
+            let mut replicas: Vec<&UsableBroker> = known.map(|entry| &entry.broker).collect();
             replicas.sort_by_key(|broker| broker.id != leader);
-            self.view.placer.check_rules(topic.describer, &replicas).map_or(0, |it| it.count)
+            self.view
+                .placer
+                .check_rules(topic.describer, &replicas)
+                .map_or(0, |violations| violations.count)
         };
         let candidates = partition.replicas.iter().filter_map(|id| self.candidate(partition, *id));
-        let best = candidates.map(|it| &it.broker).min_by_key(|broker| {
+        let best = candidates.map(|candidate| &candidate.broker).min_by_key(|broker| {
             let count = leader_counts.get(&broker.id).copied().unwrap_or(0);
             let level = Weighted::new(count, broker.weight.into()).level();
             (partition.replicas.first() != Some(&broker.id), violations(broker.id), level)
@@ -152,7 +159,9 @@ impl<'a> LeaderMoves<'a> {
             if let Some(&preferred) = partition.replicas.first()
                 && preferred != partition.leader
                 && !self.is_leaving(partition.leader)
-                && self.candidate(partition, preferred).is_some_and(|it| it.in_sync_for >= delay)
+                && self
+                    .candidate(partition, preferred)
+                    .is_some_and(|candidate| candidate.in_sync_for >= delay)
             {
                 self.add(topic, partition, preferred, MoveReason::PreferredLeader);
             }

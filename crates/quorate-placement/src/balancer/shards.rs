@@ -68,7 +68,7 @@ pub(super) fn plan_moves(view: &ClusterView<'_>, limits: &MoveLimits) -> Balance
     if should_balance
         && is_uneven
         && moves.is_empty()
-        && view.shards().all(|(_, it)| it.target.is_none())
+        && view.shards().all(|(_, shard)| shard.target.is_none())
     {
         plan.obstacles.push(
             "The load is uneven, but no move would help: the shards are too few or too large, or rules or limits keep them."
@@ -94,12 +94,16 @@ struct Shards<'a> {
 
 impl<'a> Shards<'a> {
     fn new(view: &'a ClusterView<'a>) -> Shards<'a> {
-        let is_active = |it: &&BrokerView| it.is_worker && it.state == BrokerAvailability::Active;
+        let is_active =
+            |worker: &&BrokerView| worker.is_worker && worker.state == BrokerAvailability::Active;
         let mut active = Vec::from_iter(view.brokers.iter().filter(is_active));
-        active.sort_by_key(|it| it.broker.id);
+        active.sort_by_key(|worker| worker.broker.id);
         let mut this = Shards {
             view,
-            loads: active.iter().map(|it| Weighted::new(0, it.broker.weight.into())).collect(),
+            loads: active
+                .iter()
+                .map(|worker| Weighted::new(0, worker.broker.weight.into()))
+                .collect(),
             active,
             partitions: Vec::new(),
             indices: Vec::new(),
@@ -152,7 +156,7 @@ impl<'a> Shards<'a> {
     }
 
     fn position(&self, id: NodeId) -> Option<usize> {
-        self.active.binary_search_by_key(&id, |it| it.broker.id).ok()
+        self.active.binary_search_by_key(&id, |worker| worker.broker.id).ok()
     }
 
     fn is_new(&self, worker: &BrokerView) -> bool {
@@ -162,10 +166,12 @@ impl<'a> Shards<'a> {
     /// The violations of a shard on each active worker, for each topic with shards; `None` without
     /// rules.
     fn violations(&self) -> impl Iterator<Item = (usize, Option<Vec<u32>>)> {
-        let topics = self.view.topics.iter().enumerate().filter(|(_, it)| !it.shards.is_empty());
+        let topics =
+            self.view.topics.iter().enumerate().filter(|(_, topic)| !topic.shards.is_empty());
         topics.map(|(number, topic)| {
-            let check =
-                |it: &&BrokerView| self.view.placer.check_rules(topic.describer, &[&it.broker]);
+            let check = |worker: &&BrokerView| {
+                self.view.placer.check_rules(topic.describer, &[&worker.broker])
+            };
             (number, self.active.iter().map(|worker| Some(check(worker)?.count)).collect())
         })
     }
@@ -175,8 +181,9 @@ impl<'a> Shards<'a> {
         let settled = || (0..self.active.len()).filter(|at| !self.is_new(self.active[*at]));
         let distinct: BTreeSet<_> = self.violations().map(|(_, counts)| counts).collect();
         let pools = distinct.iter().map(|counts| {
-            let is_best =
-                |at: &usize| counts.as_ref().is_none_or(|it| it.iter().min() == Some(&it[*at]));
+            let is_best = |at: &usize| {
+                counts.as_ref().is_none_or(|counts| counts.iter().min() == Some(&counts[*at]))
+            };
             settled().filter(is_best).collect()
         });
         pools.collect()
@@ -184,10 +191,11 @@ impl<'a> Shards<'a> {
 
     fn is_uneven(&self, pool: &[usize]) -> bool {
         let loads = || pool.iter().map(|at| self.loads[*at]);
-        let total = loads().map(|it| it.amount).fold(0, u64::saturating_add);
-        let mean = Weighted::new(total, loads().map(|it| it.weight).sum()).level();
-        loads()
-            .any(|it| it.level().abs_diff(mean) * 100 > mean * u128::from(START.difference_percent))
+        let total = loads().map(|load| load.amount).fold(0, u64::saturating_add);
+        let mean = Weighted::new(total, loads().map(|load| load.weight).sum()).level();
+        loads().any(|load| {
+            load.level().abs_diff(mean) * 100 > mean * u128::from(START.difference_percent)
+        })
     }
 
     /// Reports the topics that violate a rule on every worker. Returns whether a shard has a better
@@ -224,7 +232,8 @@ impl<'a> Shards<'a> {
         limits: &MoveLimits,
         plan: &mut BalancerPlan,
     ) -> (Vec<ReplicaMove>, usize) {
-        let workers: Vec<UsableBroker> = self.active.iter().map(|it| it.broker.clone()).collect();
+        let workers: Vec<UsableBroker> =
+            self.active.iter().map(|worker| worker.broker.clone()).collect();
         let topics: Vec<_> = self.view.topics.iter().map(|topic| topic.describer).collect();
         let rules = PlacementRules { placer: self.view.placer, topics: &topics, removed: &[] };
         let options =

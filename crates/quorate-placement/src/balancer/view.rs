@@ -59,7 +59,8 @@ impl<'a> ClusterView<'a> {
     /// How many more shards each worker with a [limit](BrokerView::max_shards) may receive. A
     /// shard that moves counts for both its owner and its target.
     pub fn shard_room(&self) -> BTreeMap<NodeId, usize> {
-        let limits = self.brokers.iter().filter_map(|it| Some((it.broker.id, it.max_shards?)));
+        let limits =
+            self.brokers.iter().filter_map(|worker| Some((worker.broker.id, worker.max_shards?)));
         let mut room = BTreeMap::from_iter(limits);
         if room.is_empty() {
             return room;
@@ -75,7 +76,9 @@ impl<'a> ClusterView<'a> {
 
     /// The replicated partitions of all topics.
     pub fn partitions(&self) -> impl Iterator<Item = (&TopicView<'a>, &PartitionView)> {
-        self.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
+        self.topics
+            .iter()
+            .flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)))
     }
 }
 

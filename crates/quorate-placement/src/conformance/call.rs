@@ -105,7 +105,7 @@ impl PlacerCall<'_> {
             Some(PlacementError::Refused { .. }) => Ok(()),
             _ if error == expected.as_ref() => Ok(()),
             Some(error) => {
-                let expected = expected.map_or("no error".into(), |it| format!("\"{it}\""));
+                let expected = expected.map_or("no error".into(), |error| format!("\"{error}\""));
                 violation(&format!(
                     "the placer returned the error \"{error}\"; expected was {expected}, or a refusal with a \
                      reason (PlacementError::among)"

@@ -41,9 +41,14 @@ impl<'a> PlacerCall<'a> {
             let after = check(&changed[..length]);
             let problem = if before.as_ref().map(|rules| rules.keeps_rack_spread) != kind {
                 "the topic has other rules than for no replicas"
-            } else if before.as_ref().is_some_and(|it| it.count > 0 && it.reason.is_empty()) {
+            } else if before
+                .as_ref()
+                .is_some_and(|violations| violations.count > 0 && violations.reason.is_empty())
+            {
                 "a violation has no reason"
-            } else if before.map(|it| it.count) != after.map(|it| it.count) {
+            } else if before.map(|violations| violations.count)
+                != after.map(|violations| violations.count)
+            {
                 "the count of violations changes with the state, load or weight of the brokers"
             } else {
                 continue;
@@ -136,7 +141,8 @@ impl<'a> PlacerCall<'a> {
         let followers =
             usize::try_from(self.spec.replication_factor).unwrap_or(0).saturating_sub(1);
         let _ = self.brokers.iter().filter(|broker| !broker.fenced).try_for_each(|leader| {
-            let others: Vec<_> = self.brokers.iter().filter(|it| it.id != leader.id).collect();
+            let others: Vec<_> =
+                self.brokers.iter().filter(|broker| broker.id != leader.id).collect();
             visit_followers(&mut vec![leader], &others, followers, &mut visit)
         });
     }

@@ -61,7 +61,9 @@ impl<'a> WeightedPlacement<'a> {
         let all: Vec<usize> = (0..brokers.len()).collect();
         WeightedPlacement {
             replica_turns: Turns::new(rng, brokers, &all, |broker| broker.replica_count),
-            leader_turns: Turns::new(rng, brokers, &leader_candidates, |it| it.leader_count),
+            leader_turns: Turns::new(rng, brokers, &leader_candidates, |broker| {
+                broker.leader_count
+            }),
             settings,
             brokers,
             leader_candidates,
@@ -100,7 +102,8 @@ impl<'a> WeightedPlacement<'a> {
     }
 
     fn next_follower(&self, placed: &[usize]) -> Option<usize> {
-        let has_room = |at| self.levels.iter().all(|it| it.replicas_near(at) < it.replicas_max);
+        let has_room =
+            |at| self.levels.iter().all(|level| level.replicas_near(at) < level.replicas_max);
         let crowding = |at| self.levels.iter().map(move |level| level.replicas_near(at));
         let turn = |at: usize| (self.brokers[at].fenced, self.replica_turns.next[at]);
 
@@ -160,7 +163,7 @@ impl Turns {
         let stride = |broker: &UsableBroker| STRIDE / u128::from(broker.weight.max(1));
         let load = |broker: &UsableBroker| count(broker) as u128 * stride(broker);
 
-        let weighted = candidates.iter().map(|at| &brokers[*at]).filter(|it| it.weight > 0);
+        let weighted = candidates.iter().map(|at| &brokers[*at]).filter(|broker| broker.weight > 0);
         let load_min = weighted.clone().map(load).min().unwrap_or(0);
         let weight_sum: u128 = weighted.clone().map(|broker| u128::from(broker.weight)).sum();
         let mean_stride = STRIDE * weighted.count() as u128 / weight_sum.max(1);

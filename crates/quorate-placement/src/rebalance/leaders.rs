@@ -212,11 +212,12 @@ impl<'a> LeaderBalancer<'a> {
 
         // The smallest partition for each second broker, which is the easiest to make room for.
         let mut smallest: BTreeMap<usize, (u64, usize)> = BTreeMap::new();
-        for (partition, to) in
-            self.followers(first).filter(|(it, to)| self.can_transfer(*it, first, *to))
+        for (partition, to) in self
+            .followers(first)
+            .filter(|(partition, to)| self.can_transfer(*partition, first, *to))
         {
             let offer = (self.size(partition), partition);
-            smallest.entry(to).and_modify(|it| *it = offer.min(*it)).or_insert(offer);
+            smallest.entry(to).and_modify(|best| *best = offer.min(*best)).or_insert(offer);
         }
         let indirect = smallest.into_iter().find_map(|(second, (size, partition))| {
             let makes_room = |(other, _): &(usize, usize)| {

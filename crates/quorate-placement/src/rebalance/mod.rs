@@ -222,7 +222,8 @@ pub(crate) struct Planner<'a> {
 impl<'a> Planner<'a> {
     pub(crate) fn new(brokers: &'a [UsableBroker], options: RebalanceOptions<'a>) -> Planner<'a> {
         // Sorted by id, so the result does not depend on the order of `brokers`.
-        let by_id: BTreeMap<NodeId, &UsableBroker> = brokers.iter().map(|it| (it.id, it)).collect();
+        let by_id: BTreeMap<NodeId, &UsableBroker> =
+            brokers.iter().map(|broker| (broker.id, broker)).collect();
         let is_receiver = |id| options.receivers.is_none_or(|receivers| receivers.contains(id));
         Planner {
             ids: by_id.keys().copied().collect(),
@@ -251,7 +252,9 @@ impl<'a> Planner<'a> {
         // A topic with rules may have a pool to itself, in which its replicas matter however large
         // others are.
         let mut largest: BTreeMap<usize, u64> = BTreeMap::new();
-        for partition in partitions.iter().filter(|it| self.rules.has_rules(it.topic_number)) {
+        for partition in
+            partitions.iter().filter(|partition| self.rules.has_rules(partition.topic_number))
+        {
             let of_topic = largest.entry(partition.topic_number).or_default();
             *of_topic = partition.replica_bytes.max(*of_topic);
         }
@@ -262,7 +265,8 @@ impl<'a> Planner<'a> {
         if self.measure == Measure::Replicas {
             return vec![LeaderStep { measure: Measure::Replicas, large_bytes: None }];
         }
-        let total = partitions.iter().map(|it| it.replica_bytes).fold(0, u64::saturating_add);
+        let total =
+            partitions.iter().map(|partition| partition.replica_bytes).fold(0, u64::saturating_add);
         let large_bytes =
             Some(self.relevant_bytes(partitions, total / partitions.len().max(1) as u64));
         [Measure::Bytes, Measure::Replicas]
@@ -392,9 +396,9 @@ impl RebalanceError {
             Self::TooFewBrokers { partition, .. } | Self::NoReceiver { partition } => {
                 *partition = indices[*partition]
             }
-            Self::Undrainable { partitions } => {
-                partitions.iter_mut().for_each(|it| it.partition = indices[it.partition])
-            }
+            Self::Undrainable { partitions } => partitions
+                .iter_mut()
+                .for_each(|violation| violation.partition = indices[violation.partition]),
             Self::Fenced { .. } => {}
         }
         self

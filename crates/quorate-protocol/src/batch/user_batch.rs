@@ -205,7 +205,8 @@ impl UserBatch {
     /// # Errors
     /// If the header is invalid or the checksum is wrong.
     pub fn first(bytes: &Bytes) -> Result<Option<UserBatch>, BatchError> {
-        let Some(header) = UserBatchHeader::parse(bytes)?.filter(|it| it.size <= bytes.len())
+        let Some(header) =
+            UserBatchHeader::parse(bytes)?.filter(|header| header.size <= bytes.len())
         else {
             return Ok(None);
         };

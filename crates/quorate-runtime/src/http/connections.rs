@@ -64,7 +64,7 @@ pub(super) async fn accept_connections(socket: TcpListener, content: &Arc<Conten
 
             // If the new connection had to wait, idle ones could make a probe fail and get the node
             // killed.
-            open.retain(|it| !it.task.is_finished());
+            open.retain(|connection| !connection.task.is_finished());
             if open.len() >= MAX_CONNECTIONS {
                 evict_connection(&mut open);
             }
@@ -82,7 +82,7 @@ pub(super) async fn accept_connections(socket: TcpListener, content: &Arc<Conten
 /// no such connection, it closes the oldest.
 fn evict_connection(open: &mut VecDeque<OpenConnection>) {
     let mut older = open.iter().take(MAX_CONNECTIONS / 2);
-    let idle = older.position(|it| !it.has_request.load(Ordering::Relaxed));
+    let idle = older.position(|connection| !connection.has_request.load(Ordering::Relaxed));
     if let Some(evicted) = open.remove(idle.unwrap_or(0)) {
         evicted.task.abort();
     }

@@ -32,8 +32,8 @@ pub(super) async fn respond(content: &Content, method: &Method, path: &str) -> R
     let result = match path {
         "/livez" => content.sampler.state.borrow().liveness(Instant::now()).map(passed),
         "/readyz" => content.sampler.state.borrow().readiness(Instant::now()).map(passed),
-        "/metrics" => content.metrics.get().await.map(|it| body_response(PROMETHEUS_TEXT, it)),
-        "/status.json" => content.status.get().await.map(|it| body_response(JSON, it)),
+        "/metrics" => content.metrics.get().await.map(|body| body_response(PROMETHEUS_TEXT, body)),
+        "/status.json" => content.status.get().await.map(|body| body_response(JSON, body)),
         _ => Ok(match content.files.lock().iter().find(|file| file.path == path) {
             Some(file) => response(StatusCode::OK, file.content_type, file.content.into()),
             None => not_found(),

@@ -157,7 +157,8 @@ impl Sampler {
         self.wants_sample.notify_one();
 
         let is_final = |state: &SampledState| {
-            state.has_stopped || state.sample.as_ref().is_none_or(|it| it.requested_at >= called_at)
+            state.has_stopped
+                || state.sample.as_ref().is_none_or(|sample| sample.requested_at >= called_at)
         };
         match timeout(SAMPLE_TIMEOUT, states.wait_for(is_final)).await {
             Ok(Ok(state)) => state.recent_sample(Instant::now()),

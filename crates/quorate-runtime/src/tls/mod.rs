@@ -97,9 +97,9 @@ impl TrustStore {
             }
         }
 
-        let described = certificates
-            .iter()
-            .filter_map(|it| describe_certificate(it, CertificateStore::Trust, false));
+        let described = certificates.iter().filter_map(|certificate| {
+            describe_certificate(certificate, CertificateStore::Trust, false)
+        });
         let leaf_without_issuer = find_leaf_without_issuer(certificates);
         Ok(TrustStore {
             roots,
@@ -279,7 +279,7 @@ impl ServerTls {
             config: Arc::new(config),
             chain: key.chain.clone(),
             client_auth,
-            leaf_without_issuer: trust.and_then(|it| it.leaf_without_issuer.clone()),
+            leaf_without_issuer: trust.and_then(|trust| trust.leaf_without_issuer.clone()),
             map_principal: Arc::new(|subject| Some(subject.to_owned())),
         };
         Ok(ServerTls(ReloadableConfig::new(listener, describe_stores(Some(key), trust))))
@@ -367,8 +367,9 @@ impl ClientTls {
 /// The certificates in the stores of a configuration.
 fn describe_stores(key: Option<&KeyStore>, trust: Option<&TrustStore>) -> Vec<LoadedCertificate> {
     let chain = key.iter().flat_map(|key| &key.chain).enumerate();
-    let own =
-        chain.filter_map(|(index, it)| describe_certificate(it, CertificateStore::Key, index == 0));
+    let own = chain.filter_map(|(index, certificate)| {
+        describe_certificate(certificate, CertificateStore::Key, index == 0)
+    });
     own.chain(trust.iter().flat_map(|trust| trust.certificates.clone())).collect()
 }
 
@@ -381,7 +382,7 @@ impl TlsOptions {
         let versions: Vec<_> = supported
             .into_iter()
             .filter(|(name, _)| {
-                self.protocols.is_empty() || self.protocols.iter().any(|it| it == name)
+                self.protocols.is_empty() || self.protocols.iter().any(|protocol| protocol == name)
             })
             .map(|(_, version)| version)
             .collect();

@@ -56,7 +56,9 @@ fn add_public_key(
     let [version, algorithm, private_key] = parts.try_into().ok()?;
     let mut fields = Vec::<AnyRef<'_>>::from_der(private_key.value()).ok()?;
     let public = leaf.subject_public_key_info();
-    if public.algorithm.oid != ID_EC_PUBLIC_KEY || fields.iter().any(|it| it.tag() == PUBLIC_KEY) {
+    if public.algorithm.oid != ID_EC_PUBLIC_KEY
+        || fields.iter().any(|field| field.tag() == PUBLIC_KEY)
+    {
         return None;
     }
 

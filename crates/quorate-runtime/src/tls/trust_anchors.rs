@@ -79,7 +79,7 @@ pub(super) fn find_leaf_without_issuer(trusted: &[CertificateDer<'_>]) -> Option
     let subjects = Vec::from_iter(
         trusted.iter().filter_map(parse_fields).map(|fields| fields.subject().clone()),
     );
-    let mut leaves = trusted.iter().filter(|it| is_leaf(it));
+    let mut leaves = trusted.iter().filter(|certificate| is_leaf(certificate));
     let leaf = leaves.find(|leaf| {
         parse_fields(leaf).is_some_and(|fields| !subjects.contains(fields.issuer()))
     })?;
@@ -93,7 +93,7 @@ fn parse_fields(certificate: &CertificateDer<'_>) -> Option<TbsCertificate> {
 /// Whether a certificate names its own subject as its issuer. The signature is not verified.
 pub fn is_self_issued(certificate: &CertificateDer<'_>) -> bool {
     Certificate::from_der(certificate)
-        .is_ok_and(|it| it.tbs_certificate().issuer() == it.tbs_certificate().subject())
+        .is_ok_and(|parsed| parsed.tbs_certificate().issuer() == parsed.tbs_certificate().subject())
 }
 
 /// Before version 3, an authority could not be marked, so a self-issued certificate counts as an

@@ -266,7 +266,7 @@ impl<S: StateMachine> World<'_, S> {
         operation.outcome = Some(outcome);
         operation.ended_at = self.simulation.now;
         self.note(|| text);
-        let begun = self.operations.iter().filter(|it| it.client == client);
+        let begun = self.operations.iter().filter(|operation| operation.client == client);
         if begun.count() < OPERATIONS_PER_CLIENT {
             self.schedule(PAUSE_MAX, ClientEvent::Begin { client });
         }

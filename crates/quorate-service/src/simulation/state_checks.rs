@@ -32,7 +32,8 @@ pub(super) fn check_steps<S: StateMachine<State: PartialEq + Debug>>(
         if call.request_id.is_some() && !call.has_records() {
             continue;
         }
-        let operation = world.operations.iter().find(|it| Some(it.id) == call.request_id);
+        let operation =
+            world.operations.iter().find(|operation| Some(operation.id) == call.request_id);
         let request = operation.map(|operation| operation.decode_request::<S>());
         let before = model.state(call.offset);
         let after = model.state(call.end);
@@ -108,7 +109,7 @@ impl<S: StateMachine> World<'_, S> {
             .committed_states
             .values()
             .map(|committed| committed.borrow().to_state());
-        states.max_by_key(|it| it.end).map(|it| it.state).unwrap_or_default()
+        states.max_by_key(|applied| applied.end).map(|applied| applied.state).unwrap_or_default()
     }
 
     /// Continues the run until each condition has held once.

@@ -133,7 +133,9 @@ impl<'a, S: StateMachine> World<'a, S> {
             let raft = quorum.raft();
             let (_, voters) =
                 raft.version_and_voters_before(raft.high_watermark().unwrap_or_default());
-            directories.iter().all(|(id, it)| voters.contains(ReplicaKey::new(*id, Some(*it))))
+            directories
+                .iter()
+                .all(|(id, directory)| voters.contains(ReplicaKey::new(*id, Some(*directory))))
         })
     }
 
@@ -154,7 +156,7 @@ impl<'a, S: StateMachine> World<'a, S> {
 
     fn is_done(&self) -> bool {
         self.operations.len() == CLIENT_COUNT * OPERATIONS_PER_CLIENT
-            && self.operations.iter().all(|it| it.outcome.is_some())
+            && self.operations.iter().all(|operation| operation.outcome.is_some())
     }
 
     pub(super) fn note(&mut self, text: impl FnOnce() -> String) {

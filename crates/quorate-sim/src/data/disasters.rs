@@ -123,7 +123,7 @@ impl<R: Replication> DataSimulation<R> {
         if topics.by_name("between-the-recoveries").is_none()
             || (has_missed_topic && topics.by_name("missed").is_none())
         {
-            let detail = format!("{:?}", Vec::from_iter(topics.iter().map(|it| it.name())));
+            let detail = format!("{:?}", Vec::from_iter(topics.iter().map(|topic| topic.name())));
             return Err(InvariantViolation::new("a second recovery keeps all topics", detail));
         }
         Ok(())
@@ -173,10 +173,16 @@ impl<R: Replication> DataSimulation<R> {
             let end = this.nodes.invariants.committed_log().end();
             let has_log = |id| {
                 let process = this.nodes.machines[id].process.as_ref();
-                process.and_then(Process::quorum).is_some_and(|it| it.raft().log_end() >= end)
+                process
+                    .and_then(Process::quorum)
+                    .is_some_and(|quorum| quorum.raft().log_end() >= end)
             };
-            let has_full_isr =
-                |id: &_| this.image().topics().partition(*id).is_some_and(|it| it.isr.len() == 3);
+            let has_full_isr = |id: &_| {
+                this.image()
+                    .topics()
+                    .partition(*id)
+                    .is_some_and(|partition| partition.isr.len() == 3)
+            };
             Ok(this.brokers.keys().all(has_log) && this.partitions.iter().all(has_full_isr))
         })
     }

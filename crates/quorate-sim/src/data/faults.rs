@@ -215,7 +215,7 @@ impl<R: Replication> DataSimulation<R> {
             broker.job_slowdown = 1;
             broker.files.set_space_left(None);
             if let Some((node, _)) = broker_node(&mut self.nodes, *id)
-                && node.broker().replicas().directories().any(|it| !it.is_intact())
+                && node.broker().replicas().directories().any(|directory| !directory.is_intact())
             {
                 self.nodes.kill(*id);
             }

@@ -187,7 +187,8 @@ impl DataInvariants {
 
     /// The offset of the last write that was acknowledged or consumed.
     pub(super) fn last_committed_offset(&self, id: PartitionId) -> Offset {
-        let last = self.partitions.get(&id).and_then(|it| it.committed.keys().next_back());
+        let last =
+            self.partitions.get(&id).and_then(|partition| partition.committed.keys().next_back());
         last.copied().unwrap_or(Offset::ZERO)
     }
 
@@ -216,7 +217,11 @@ impl DataInvariants {
             let Some(before) = before.filter(|before| *before != broker.incarnation) else {
                 continue;
             };
-            match self.clean_starts.get(&broker.incarnation).filter(|it| it.predecessor == before) {
+            match self
+                .clean_starts
+                .get(&broker.incarnation)
+                .filter(|start| start.predecessor == before)
+            {
                 Some(start) if start.is_marked_clean => {}
                 Some(_) => {
                     let detail = format!("{} has found no mark at its start", broker.id);

@@ -129,7 +129,9 @@ impl Invariants {
 
     /// Whether the log of `leader` has all records that `follower` knows to be committed.
     pub fn has_committed_records_of(&self, leader: NodeId, follower: NodeId) -> bool {
-        self.unmixed_logs.as_ref().is_none_or(|it| it.has_committed_records_of(leader, follower))
+        self.unmixed_logs
+            .as_ref()
+            .is_none_or(|logs| logs.has_committed_records_of(leader, follower))
     }
 
     /// A node started and found that log on its disk.

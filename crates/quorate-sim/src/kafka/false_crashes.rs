@@ -33,16 +33,21 @@ impl Simulation<KafkaCluster> {
         self.counts.crash_fencings += 1;
 
         let registered = self.cluster.invariants.committed_image().broker(broker);
-        if registered.and_then(|it| it.worker.as_ref()).is_some_and(|worker| worker.has_lease) {
+        if registered
+            .and_then(|broker| broker.worker.as_ref())
+            .is_some_and(|worker| worker.has_lease)
+        {
             let detail = format!("worker {broker} is fenced as crashed");
             return Err(InvariantViolation::new("a lease is never cut short", detail));
         }
 
         // The new process of a broker that has really crashed cannot have registered yet.
-        let is_running = self.machines.get(&broker).is_some_and(|it| it.process.is_some());
+        let is_running =
+            self.machines.get(&broker).is_some_and(|machine| machine.process.is_some());
         let incarnation = self.cluster.incarnations.get(&broker);
         if !is_running
-            || incarnation.is_none_or(|it| Some(it) != registered.map(|it| &it.incarnation))
+            || incarnation
+                .is_none_or(|running| Some(running) != registered.map(|broker| &broker.incarnation))
         {
             return Ok(());
         }

@@ -225,7 +225,7 @@ fn inject(workload: &mut impl Workload, fault: Fault, [id, other]: [NodeId; 2]) 
     match fault {
         Fault::Kill => nodes.kill(id),
         Fault::PowerLoss => cut_power(workload, id),
-        Fault::PowerLossOfTwo => [id, other].into_iter().for_each(|it| cut_power(workload, it)),
+        Fault::PowerLossOfTwo => [id, other].into_iter().for_each(|node| cut_power(workload, node)),
         Fault::CrashActive => nodes.crash_leader(),
         Fault::CrashAllControllers => nodes.crash_all_controllers(),
         Fault::ShutDown => nodes.shut_down(id)?,
@@ -239,7 +239,10 @@ fn inject(workload: &mut impl Workload, fault: Fault, [id, other]: [NodeId; 2]) 
         Fault::BlockPackets => nodes.block_packets(id, other),
         Fault::BlockActive => nodes.block_packets(id, active),
         Fault::BlockControllers => {
-            nodes.controllers().into_iter().for_each(|it| nodes.block_packets(it, id));
+            nodes
+                .controllers()
+                .into_iter()
+                .for_each(|controller| nodes.block_packets(controller, id));
         }
         Fault::Isolate => nodes.isolate(id),
         Fault::IsolateActive => nodes.isolate_leader(),

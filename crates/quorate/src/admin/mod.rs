@@ -75,14 +75,15 @@ impl AdminClient {
     /// Sets how connections to the controllers are encrypted and authenticated.
     #[must_use]
     pub fn with_client_security(self, security: ClientSecurity) -> AdminClient {
-        AdminClient { inner: self.inner.reconfigure(|it| it.client_security = security) }
+        AdminClient { inner: self.inner.reconfigure(|config| config.client_security = security) }
     }
 
     /// Uses only the cluster with this id, and ignores the controllers of other clusters. Without
     /// an id, the client refuses addresses of different clusters.
     #[must_use]
     pub fn with_cluster_id(self, cluster_id: &str) -> AdminClient {
-        let inner = self.inner.reconfigure(|it| it.cluster_id = Some(cluster_id.to_owned()));
+        let inner =
+            self.inner.reconfigure(|config| config.cluster_id = Some(cluster_id.to_owned()));
         AdminClient { inner }
     }
 
@@ -91,7 +92,7 @@ impl AdminClient {
     /// [makes progress](quorate_client::TransferProgress).
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> AdminClient {
-        AdminClient { inner: self.inner.reconfigure(|it| it.timeout = Some(timeout)) }
+        AdminClient { inner: self.inner.reconfigure(|config| config.timeout = Some(timeout)) }
     }
 
     /// Copies the metadata into one file, with every change that was acknowledged before the call.

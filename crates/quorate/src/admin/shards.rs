@@ -59,7 +59,7 @@ impl AdminClient {
         };
 
         let should_retry = |response: &CreateTopicsResponse| {
-            response.topics.iter().any(|it| is_transient(it.error_code))
+            response.topics.iter().any(|topic| is_transient(topic.error_code))
         };
         let response = self.inner.client.send_with_retries(&request, should_retry).await?;
         let Some(result) = response.topics.first() else {
@@ -99,7 +99,8 @@ impl AdminClient {
 
         let response = self.send(&request, |response| response.error_code).await?;
         check_error(response.error_code, &response.error_message)?;
-        let Some(result) = response.responses.iter().flat_map(|it| &it.partitions).next() else {
+        let Some(result) = response.responses.iter().flat_map(|topic| &topic.partitions).next()
+        else {
             let api = ApiKey::AlterPartitionReassignments;
             return Err(AdminError::IncompleteResponse { api });
         };
@@ -189,7 +190,8 @@ impl AdminClient {
                 return Err(AdminError::IncompleteResponse { api: ApiKey::DescribeConfigs });
             }
             for topic in response.results {
-                let is_single_owner = topic.configs.iter().any(|it| it.name == SINGLE_OWNER_CONFIG);
+                let is_single_owner =
+                    topic.configs.iter().any(|config| config.name == SINGLE_OWNER_CONFIG);
                 let described = check_error(topic.error_code, &topic.error_message);
                 results.push(described.map(|()| is_single_owner));
             }
@@ -220,13 +222,14 @@ impl AdminClient {
 
         let response = self.send(&request, |response| response.error_code).await?;
         check_error(response.error_code, &None)?;
-        let results = response.replica_election_results.iter().flat_map(|it| &it.partition_result);
+        let results =
+            response.replica_election_results.iter().flat_map(|topic| &topic.partition_result);
         if results.clone().count() != shard_count {
             return Err(AdminError::IncompleteResponse { api: ApiKey::ElectLeaders });
         }
 
         let mut retried_count = 0;
-        for result in results.filter(|it| it.error_code != ErrorCode::ElectionNotNeeded) {
+        for result in results.filter(|result| result.error_code != ErrorCode::ElectionNotNeeded) {
             check_error(result.error_code, &result.error_message)?;
             retried_count += 1;
         }
@@ -239,7 +242,7 @@ fn quarantined_shards(image: &MetadataImage, topic: Topic<'_>) -> Vec<i32> {
     for (index, shard) in topic.partitions() {
         let failure = image.shard_failure(PartitionId::new(topic.id(), index));
         if ShardPhase::of(&shard) == ShardPhase::Unowned
-            && failure.is_some_and(|it| it.is_quarantined())
+            && failure.is_some_and(|failure| failure.is_quarantined())
         {
             quarantined.push(index);
         }

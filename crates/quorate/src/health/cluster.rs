@@ -23,7 +23,7 @@ pub(super) async fn check(survey: &Survey, request: &HealthRequest) -> ClusterHe
     health.check_own_problems(survey);
 
     // Everything else would describe only one of the quorums.
-    if health.problems.iter().any(|it| it.kind == ProblemKind::SplitBrain) {
+    if health.problems.iter().any(|problem| problem.kind == ProblemKind::SplitBrain) {
         return health;
     }
     if survey.leader().is_some() {
@@ -79,23 +79,28 @@ impl ClusterHealth {
         }
 
         // This machine may be cut off from a leader that works.
-        let has_leader =
-            |it: &&SurveyedController| it.report.as_ref().is_some_and(|it| it.has_leader);
-        let follower =
-            survey.controllers().filter(has_leader).find(|it| !it.quorum.is_from_leader());
-        if let Some(leader) = follower.and_then(|it| it.quorum.leader_id())
-            && survey.controllers().all(|it| it.id() != Some(leader))
+        let has_leader = |controller: &&SurveyedController| {
+            controller.report.as_ref().is_some_and(|report| report.has_leader)
+        };
+        let follower = survey
+            .controllers()
+            .filter(has_leader)
+            .find(|controller| !controller.quorum.is_from_leader());
+        if let Some(leader) = follower.and_then(|follower| follower.quorum.leader_id())
+            && survey.controllers().all(|controller| controller.id() != Some(leader))
         {
             let summary =
                 format!("The voters were not checked, because leader {leader} was not reached");
             return self.problems.push(Problem::new(ProblemKind::Unknown, Some(leader), summary));
         }
 
-        let reports = survey.controllers().filter_map(|it| it.report.as_ref());
+        let reports = survey.controllers().filter_map(|controller| controller.report.as_ref());
         let seen = reports.flat_map(|report| &report.quorum_problems).map(Problem::from);
         let mut known = BTreeSet::new();
         let no_leader = quorum_problems(false, &[]).into_iter();
-        let all = no_leader.map(|it| Problem { detail: recovery_advice(survey), ..it }).chain(seen);
+        let all = no_leader
+            .map(|problem| Problem { detail: recovery_advice(survey), ..problem })
+            .chain(seen);
         self.problems.extend(all.filter(|problem| known.insert((problem.kind, problem.node))));
     }
 
@@ -110,8 +115,9 @@ impl ClusterHealth {
 
             if matches!(error, SurveyError::OtherDirectory { .. }) {
                 // That explains its silence.
-                self.problems
-                    .retain(|it| (it.kind, it.node) != (ProblemKind::SilentVoter, Some(id)));
+                self.problems.retain(|problem| {
+                    (problem.kind, problem.node) != (ProblemKind::SilentVoter, Some(id))
+                });
                 let summary = format!("Voter {id} has lost its directory");
                 self.add(ProblemKind::NotVoting, Some(id), summary, detail);
             } else {
@@ -143,8 +149,9 @@ impl ClusterHealth {
         detail: Option<String>,
     ) {
         use ProblemKind::{LaggingController, NotVoting, SilentVoter};
-        let is_same = |it: &&mut Problem| {
-            it.node == Some(id) && matches!(it.kind, SilentVoter | LaggingController | NotVoting)
+        let is_same = |known: &&mut Problem| {
+            known.node == Some(id)
+                && matches!(known.kind, SilentVoter | LaggingController | NotVoting)
         };
 
         match self.problems.iter_mut().find(is_same) {
@@ -169,9 +176,10 @@ impl ClusterHealth {
 
     /// Adds the controllers that are not ready, and the problems of their certificates.
     fn check_controllers(&mut self, survey: &Survey) {
-        let reports = survey.controllers().filter_map(|it| it.report.as_ref());
-        let reports: BTreeMap<_, _> =
-            reports.map(|it| ((NodeId(it.node_id), it.incarnation_id), it)).collect();
+        let reports = survey.controllers().filter_map(|controller| controller.report.as_ref());
+        let reports: BTreeMap<_, _> = reports
+            .map(|report| ((NodeId(report.node_id), report.incarnation_id), report))
+            .collect();
         let leader = survey.leader().and_then(SurveyedController::id);
 
         for (&(id, _), report) in &reports {
@@ -207,7 +215,10 @@ impl ClusterHealth {
         }
 
         for (id, address) in survey.voters() {
-            if survey.voter(id, address.as_ref()).is_ok_and(|it| it.report.is_none()) {
+            if survey
+                .voter(id, address.as_ref())
+                .is_ok_and(|controller| controller.report.is_none())
+            {
                 self.notes.push(format!(
                     "Voter {id} is one of Kafka's controllers, so its certificates were not checked."
                 ));
@@ -218,7 +229,7 @@ impl ClusterHealth {
     /// Notes the controllers that stay observers. That may be intended, but they do not make the
     /// quorum safer.
     fn check_observers(&mut self, survey: &Survey) {
-        let reports = survey.controllers().filter_map(|it| it.report.as_ref());
+        let reports = survey.controllers().filter_map(|controller| controller.report.as_ref());
         let observers = reports.filter(|report| {
             !report.is_joining && !report.voters.is_empty() && survey.is_observer(report)
         });
@@ -250,14 +261,14 @@ impl ClusterHealth {
 fn no_controller_problem(survey: &Survey) -> Problem {
     let has_error =
         |fits: fn(&SurveyError) -> bool| survey.named_failures().any(|(_, error)| fits(error));
-    let (kind, summary) = if has_error(|it| matches!(it, SurveyError::Denied)) {
+    let (kind, summary) = if has_error(|error| matches!(error, SurveyError::Denied)) {
         (
             ProblemKind::Unknown,
             "The request was denied: the principal needs Describe on the cluster",
         )
-    } else if has_error(|it| matches!(it, SurveyError::Refused(_))) {
+    } else if has_error(|error| matches!(error, SurveyError::Refused(_))) {
         (ProblemKind::Unknown, "No controller accepts the request")
-    } else if has_error(|it| matches!(it, SurveyError::Bootstrapping)) {
+    } else if has_error(|error| matches!(error, SurveyError::Bootstrapping)) {
         (
             ProblemKind::NoLeader,
             "No controller that responds has a cluster yet; if their disks were lost, restore a backup",
@@ -281,7 +292,8 @@ fn describe_failure(error: &SurveyError) -> (ProblemKind, &'static str) {
 fn recovery_advice(survey: &Survey) -> Option<String> {
     let voters = survey.voters();
     let results = voters.iter().map(|(id, address)| survey.voter(*id, address.as_ref()));
-    let lost = results.filter(|it| matches!(it, Err(SurveyError::OtherDirectory { .. }))).count();
+    let lost =
+        results.filter(|result| matches!(result, Err(SurveyError::OtherDirectory { .. }))).count();
 
     let share = match (lost * 2).cmp(&voters.len()) {
         Ordering::Greater => "a majority",

@@ -51,7 +51,7 @@ impl HealthCheck {
     /// the result.
     pub fn new(controllers: &str) -> HealthCheck {
         HealthCheck {
-            controllers: controllers.split(',').map(|it| it.trim().to_owned()).collect(),
+            controllers: controllers.split(',').map(|address| address.trim().to_owned()).collect(),
             options: ClientOptions::default(),
             certificate_warning_period: CERTIFICATE_WARNING_PERIOD,
             ignores_non_redundant: false,
@@ -179,7 +179,7 @@ impl ClusterHealth {
     ) -> Option<HealthReport> {
         let request = HealthRequest { checks_metadata: true, ..request.clone() };
         let reason = match metadata_source(survey) {
-            None if survey.controllers().all(|it| it.report.is_some()) => {
+            None if survey.controllers().all(|controller| controller.report.is_some()) => {
                 "no controller that responds has loaded the metadata".to_owned()
             }
             None => "no controller of quorate that has loaded the metadata responds, and Kafka's controllers do \
@@ -209,10 +209,10 @@ impl ClusterHealth {
 /// The leader, or else the controller of quorate with the newest metadata.
 fn metadata_source(survey: &Survey) -> Option<&SurveyedController> {
     let end = |controller: &&SurveyedController| {
-        controller.report.as_ref().map_or(0, |it| it.metadata_end)
+        controller.report.as_ref().map_or(0, |report| report.metadata_end)
     };
     let leader = survey.leader().filter(|leader| leader.report.is_some());
-    leader.or_else(|| survey.controllers().filter(|it| end(it) > 0).max_by_key(end))
+    leader.or_else(|| survey.controllers().filter(|controller| end(controller) > 0).max_by_key(end))
 }
 
 fn to_millis(duration: Duration) -> i64 {

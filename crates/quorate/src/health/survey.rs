@@ -166,8 +166,11 @@ impl SurveyedController {
     async fn find_voters(&mut self) -> Result<(), SurveyError> {
         if let Some(report) = &self.report {
             self.cluster_id = Some(report.cluster_id.clone());
-            self.voters =
-                report.voters.iter().map(|it| (NodeId(it.id), it.address.clone())).collect();
+            self.voters = report
+                .voters
+                .iter()
+                .map(|voter| (NodeId(voter.id), voter.address.clone()))
+                .collect();
             return Ok(());
         }
 
@@ -177,14 +180,17 @@ impl SurveyedController {
         let request = DescribeClusterRequest { endpoint_type, ..Default::default() };
         let cluster = self.connection.send(&request).await?;
         let ids: Vec<i32> = match self.quorum.is_from_leader() {
-            true => self.quorum.partition.current_voters.iter().map(|it| it.replica_id).collect(),
+            true => {
+                self.quorum.partition.current_voters.iter().map(|voter| voter.replica_id).collect()
+            }
             false => vec![cluster.controller_id],
         };
 
         for id in ids.into_iter().filter_map(NodeId::from_wire) {
-            let registered = cluster.brokers.iter().find(|it| it.broker_id == id.0);
-            let registered = registered
-                .and_then(|it| Some(Address::new(it.host.clone(), u16::try_from(it.port).ok()?)));
+            let registered = cluster.brokers.iter().find(|node| node.broker_id == id.0);
+            let registered = registered.and_then(|node| {
+                Some(Address::new(node.host.clone(), u16::try_from(node.port).ok()?))
+            });
             let address = registered.or_else(|| self.quorum.only_address(id));
             self.voters.insert(id, address.map(|address| address.to_string()));
         }
@@ -225,10 +231,10 @@ impl SurveyedController {
     /// The directory that it knows for a voter. Static voters have none.
     fn voter_directory(&self, id: NodeId) -> Option<Uuid> {
         let directory = match &self.report {
-            Some(report) => report.voters.iter().find(|it| it.id == id.0)?.directory_id,
+            Some(report) => report.voters.iter().find(|voter| voter.id == id.0)?.directory_id,
             None => {
                 let mut voters = self.quorum.partition.current_voters.iter();
-                voters.find(|it| it.replica_id == id.0)?.replica_directory_id
+                voters.find(|voter| voter.replica_id == id.0)?.replica_directory_id
             }
         };
         Some(directory).filter(|directory| *directory != Uuid::ZERO)
@@ -298,7 +304,7 @@ impl Survey {
 
     /// The cluster of the controllers that have responded.
     pub fn cluster_id(&self) -> Option<&str> {
-        self.controllers().find_map(|it| it.cluster_id.as_deref())
+        self.controllers().find_map(|controller| controller.cluster_id.as_deref())
     }
 
     fn named_cluster_ids(&self) -> impl Iterator<Item = (Address, String)> {
@@ -314,7 +320,8 @@ impl Survey {
             return;
         };
         for result in self.results.values_mut() {
-            let cluster_id = result.as_ref().ok().and_then(|it| it.cluster_id.clone());
+            let cluster_id =
+                result.as_ref().ok().and_then(|controller| controller.cluster_id.clone());
             if cluster_id.as_ref().is_some_and(|id| *id != own) {
                 *result =
                     Err(SurveyError::OtherCluster { expected: own.clone(), found: cluster_id });
@@ -325,21 +332,25 @@ impl Survey {
     /// The leader, unless a controller is in a later epoch: a leader that is cut off does not know
     /// that it is replaced. One that knows that no majority follows it does not count either.
     pub fn leader(&self) -> Option<&SurveyedController> {
-        let epoch = self.controllers().map(|it| it.quorum.partition.leader_epoch).max()?;
+        let epoch =
+            self.controllers().map(|controller| controller.quorum.partition.leader_epoch).max()?;
         self.controllers()
-            .filter(|it| it.report.as_ref().is_none_or(|report| report.has_leader))
-            .find(|it| it.quorum.is_from_leader() && it.quorum.partition.leader_epoch == epoch)
+            .filter(|controller| controller.report.as_ref().is_none_or(|report| report.has_leader))
+            .find(|controller| {
+                controller.quorum.is_from_leader()
+                    && controller.quorum.partition.leader_epoch == epoch
+            })
     }
 
     /// The voters according to the leader, or else to the controller with the newest metadata.
     pub fn voters(&self) -> BTreeMap<NodeId, Option<String>> {
-        self.voters_source().map(|it| it.voters.clone()).unwrap_or_default()
+        self.voters_source().map(|source| source.voters.clone()).unwrap_or_default()
     }
 
     fn voters_source(&self) -> Option<&SurveyedController> {
-        let progress = |it: &&SurveyedController| {
-            let end = it.report.as_ref().map(|report| report.metadata_end);
-            (!it.voters.is_empty(), end, it.quorum.partition.leader_epoch)
+        let progress = |controller: &&SurveyedController| {
+            let end = controller.report.as_ref().map(|report| report.metadata_end);
+            (!controller.voters.is_empty(), end, controller.quorum.partition.leader_epoch)
         };
         self.leader().or_else(|| self.controllers().max_by_key(progress))
     }
@@ -352,9 +363,10 @@ impl Survey {
     ) -> Result<&SurveyedController, SurveyError> {
         let controller = match address.and_then(|address| self.results.get(address)) {
             Some(result) => result.as_ref().map_err(SurveyError::clone)?,
-            None => {
-                self.controllers().find(|it| it.id() == Some(id)).ok_or(SurveyError::NoAddress)?
-            }
+            None => self
+                .controllers()
+                .find(|controller| controller.id() == Some(id))
+                .ok_or(SurveyError::NoAddress)?,
         };
         if let Some(other) = controller.id().filter(|other| *other != id) {
             return Err(SurveyError::OtherController(other));
@@ -375,7 +387,8 @@ impl Survey {
     /// not vote.
     fn check_directory(&self, report: &HealthReport) -> Result<(), SurveyError> {
         let found = report.directory_id;
-        match self.voters_source().and_then(|it| it.voter_directory(NodeId(report.node_id))) {
+        match self.voters_source().and_then(|source| source.voter_directory(NodeId(report.node_id)))
+        {
             Some(expected) if expected != found => {
                 Err(SurveyError::OtherDirectory { found, expected })
             }
@@ -388,13 +401,14 @@ impl Survey {
         let voters = self.voters();
         let failed = self.results.iter().filter(|(_, result)| result.is_err());
         failed.map(|(address, _)| address).filter(move |address| {
-            !self.named.contains(address) && voters.values().flatten().all(|it| it != *address)
+            !self.named.contains(address)
+                && voters.values().flatten().all(|other| other != *address)
         })
     }
 
     /// The problems of this process with the lookups of the controllers that have responded.
     pub fn lookup_problems(&self) -> BTreeSet<String> {
-        let hosts = self.controllers().map(|it| &it.connection.server().host);
+        let hosts = self.controllers().map(|controller| &controller.connection.server().host);
         hosts.filter_map(|host| Some(Resolver::global().problem(host)?.describe(host))).collect()
     }
 

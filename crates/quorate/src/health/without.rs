@@ -90,12 +90,13 @@ impl ClusterHealth {
     /// memory.
     fn check_restart(&mut self, survey: &Survey, node: NodeId) {
         // A controller may have responded at several addresses.
-        let mut reports = survey.controllers().filter_map(|it| it.report.as_ref());
+        let mut reports = survey.controllers().filter_map(|controller| controller.report.as_ref());
         let report = reports.find(|report| report.node_id == node.0);
 
         let problems =
-            report.into_iter().flat_map(|it| &it.certificate_problems).map(Problem::from);
-        self.problems.extend(problems.filter(|it| it.kind == ProblemKind::RejectedCertificates));
+            report.into_iter().flat_map(|report| &report.certificate_problems).map(Problem::from);
+        self.problems
+            .extend(problems.filter(|problem| problem.kind == ProblemKind::RejectedCertificates));
     }
 
     /// Adds a problem unless a majority of the voters is live without `node`.
@@ -161,7 +162,10 @@ impl ClusterHealth {
 }
 
 fn has_failed_storage(report: &HealthReport) -> bool {
-    report.own_problems.iter().any(|it| Problem::from(it).kind == ProblemKind::FailedStorage)
+    report
+        .own_problems
+        .iter()
+        .any(|problem| Problem::from(problem).kind == ProblemKind::FailedStorage)
 }
 
 /// The candidates that have had the leader's whole log after the survey. Waits a moment for

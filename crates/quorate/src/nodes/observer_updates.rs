@@ -99,7 +99,7 @@ impl UpdateSender {
     fn next_update(&mut self) -> Option<MetadataUpdate> {
         let confirmed_end = self.confirmed_end?;
         let PublishedMetadata { image, end } =
-            self.pending.take_if(|it| it.end >= confirmed_end)?;
+            self.pending.take_if(|pending| pending.end >= confirmed_end)?;
 
         // Without a change of anything but the offset there is no update.
         let delta = Delta::new(self.sent.clone(), image);

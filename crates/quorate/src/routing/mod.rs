@@ -191,7 +191,7 @@ impl Routes {
             let committed = observer.committed.clone();
             let metrics = observer.metrics.clone();
             let (sender, images) =
-                watch::channel(first.map(|it| it.image().clone()).unwrap_or_default());
+                watch::channel(first.map(|first| first.image().clone()).unwrap_or_default());
             tokio::spawn(publish_updates(observer, sender));
             Ok(Routes { images, committed, metrics })
         })

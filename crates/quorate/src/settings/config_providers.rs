@@ -176,7 +176,7 @@ fn value_in_file(file: &Path, key: &str) -> Result<Option<String>, ProviderError
     let properties = properties::parse_properties_text(&text)
         .map_err(|error| failed(format!("line {}: {error}", error.line)))?;
     let mut newest_first = properties.into_iter().rev();
-    Ok(newest_first.find(|it| it.key == key).map(|it| it.value))
+    Ok(newest_first.find(|property| property.key == key).map(|property| property.value))
 }
 
 /// The contents of a file in a directory. The key must be a file name, not a path.
@@ -221,7 +221,7 @@ impl AllowedPaths {
             return Some(path.to_owned());
         };
         let path = normalize_path(path);
-        allowed.iter().any(|it| path.starts_with(it)).then_some(path)
+        allowed.iter().any(|directory| path.starts_with(directory)).then_some(path)
     }
 }
 

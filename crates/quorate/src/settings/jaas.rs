@@ -153,20 +153,23 @@ impl JaasParser<'_> {
     }
 
     fn next_letter_if(&mut self, is_wanted: impl Fn(char) -> bool) -> Option<char> {
-        let letter = self.rest.chars().next().filter(|it| is_wanted(*it))?;
+        let letter = self.rest.chars().next().filter(|letter| is_wanted(*letter))?;
         self.rest = &self.rest[letter.len_utf8()..];
         Some(letter)
     }
 
     fn read_word(&mut self, first: char) -> Result<String, JaasError> {
         let mut word = String::from(first);
-        while let Some(next) = self.next_letter_if(|it| it > ' ' && !"=;{}\"'/".contains(it)) {
+        while let Some(next) =
+            self.next_letter_if(|letter| letter > ' ' && !"=;{}\"'/".contains(letter))
+        {
             word.push(next);
         }
 
         let is_number = matches!(first, '0'..='9' | '-' | '.');
-        let is_letter =
-            |it: char| it.is_ascii_alphanumeric() || "$_-*.".contains(it) || it >= '\u{a0}';
+        let is_letter = |letter: char| {
+            letter.is_ascii_alphanumeric() || "$_-*.".contains(letter) || letter >= '\u{a0}'
+        };
         if self.is_file && (is_number || !word.chars().all(is_letter)) {
             return Err(JaasError::UnquotedText);
         }
@@ -200,7 +203,10 @@ impl JaasParser<'_> {
         let mut code = first.to_digit(8).unwrap_or_default();
         let more = if first <= '3' { 2 } else { 1 };
         for _ in 0..more {
-            match self.next_letter_if(|it| it.is_digit(8)).and_then(|it| it.to_digit(8)) {
+            match self
+                .next_letter_if(|letter| letter.is_digit(8))
+                .and_then(|letter| letter.to_digit(8))
+            {
                 Some(digit) => code = code * 8 + digit,
                 None => break,
             }

@@ -52,7 +52,14 @@ pub fn parse_key_store(
                 jks::Entry::TrustedCertificate(_) => None,
             }))?;
             let key = jks_file::decrypt_key(&entry.private_key, key_password.unwrap_or(password))?;
-            (key, entry.certificate_chain.into_iter().map(|it| it.content.into()).collect())
+            (
+                key,
+                entry
+                    .certificate_chain
+                    .into_iter()
+                    .map(|certificate| certificate.content.into())
+                    .collect(),
+            )
         }
     };
 
@@ -134,7 +141,7 @@ pub fn parse_trust_store(
                 jks::Entry::TrustedCertificate(trusted) => Some(trusted.certificate.content.into()),
                 jks::Entry::PrivateKey(key) => {
                     let leaf = key.certificate_chain.into_iter().next();
-                    leaf.map(|it| CertificateDer::from(it.content)).filter(is_self_issued)
+                    leaf.map(|leaf| CertificateDer::from(leaf.content)).filter(is_self_issued)
                 }
             });
             trusted.collect()

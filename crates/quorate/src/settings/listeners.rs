@@ -64,15 +64,17 @@ pub(super) fn read_listeners(
     check_early_start_listeners(settings, &listeners)?;
 
     let inter_broker = read_inter_broker_listener(settings, &names, &protocols)?;
-    let is_inter_broker = |it: &Endpoint| it.name == inter_broker && !names.contains(&&*it.name);
+    let is_inter_broker =
+        |endpoint: &Endpoint| endpoint.name == inter_broker && !names.contains(&&*endpoint.name);
     if roles != ProcessRoles::Controller && !listeners.iter().any(is_inter_broker) {
         let problem = format!(
             "the inter-broker listener {inter_broker} is missing; add it, or set inter.broker.listener.name"
         );
         return Err(settings.setting_error(LISTENERS, problem));
     }
-    listeners
-        .sort_by_key(|it| (names.iter().position(|name| *name == it.name), !is_inter_broker(it)));
+    listeners.sort_by_key(|listener| {
+        (names.iter().position(|name| *name == listener.name), !is_inter_broker(listener))
+    });
 
     let advertised = self::parse_listeners(settings, ADVERTISED_LISTENERS, &protocols)?;
     if advertised.iter().any(|listener| listener.host == "0.0.0.0") {
@@ -84,7 +86,7 @@ pub(super) fn read_listeners(
     let listeners = listeners
         .into_iter()
         .map(|listener| {
-            let advertised = advertised.iter().find(|it| it.name == listener.name);
+            let advertised = advertised.iter().find(|endpoint| endpoint.name == listener.name);
             let host = configured_host(&listener, advertised);
             Ok(ListenerSettings {
                 is_advertised: advertised.is_some(),
@@ -101,7 +103,7 @@ pub(super) fn read_listeners(
         .collect::<Result<Vec<_>, SettingsError>>()?;
 
     let (of_controller, of_broker) =
-        listeners.into_iter().partition(|it| names.contains(&&*it.endpoint.name));
+        listeners.into_iter().partition(|listener| names.contains(&&*listener.endpoint.name));
     let protocol = protocols.listener_protocol(names[0], settings, CONTROLLER_LISTENER_NAMES)?;
     Ok(NodeListeners { of_controller, of_broker, to_controllers: (names[0].to_owned(), protocol) })
 }
@@ -184,7 +186,7 @@ fn check_early_start_listeners(
     match settings
         .list_value(EARLY)
         .iter()
-        .find(|name| !listeners.iter().any(|it| it.name == **name))
+        .find(|name| !listeners.iter().any(|listener| listener.name == **name))
     {
         Some(name) => Err(settings.setting_error(EARLY, format!("there is no listener {name}"))),
         None => Ok(()),
@@ -265,12 +267,14 @@ impl ListenerProtocols {
         if !settings.is_set(SECURITY_PROTOCOL_MAP) {
             let is_secure = |name: &str| ["SSL", "SASL_SSL", "SASL_PLAINTEXT"].contains(&name);
             let listeners = settings.list_value(LISTENERS).into_iter();
-            let mut names = listeners.map(|it| it.split(':').next().unwrap_or_default());
+            let mut names =
+                listeners.map(|listener| listener.split(':').next().unwrap_or_default());
             if !controllers.iter().any(|name| is_secure(name))
                 && !names.any(|name| is_secure(&name.to_uppercase()))
             {
-                let plain =
-                    controllers.iter().map(|it| ((*it).to_owned(), SecurityProtocol::PLAINTEXT));
+                let plain = controllers
+                    .iter()
+                    .map(|name| ((*name).to_owned(), SecurityProtocol::PLAINTEXT));
                 protocols.extend(plain);
             }
         }
@@ -326,7 +330,7 @@ fn full_host_name<'a>(name: &'a str, hosts: &'a str) -> &'a str {
         let line = line.split('#').next().unwrap_or_default();
         line.split_whitespace().skip(1)
     };
-    let is_full = |other: &&str| other.strip_prefix(name).is_some_and(|it| it.starts_with('.'));
+    let is_full = |other: &&str| other.strip_prefix(name).is_some_and(|rest| rest.starts_with('.'));
     let lines = hosts.lines().map(names);
     lines
         .filter(|names| names.clone().any(|other| other == name))

@@ -69,7 +69,8 @@ impl ControllerSettings {
             self.check_initial_voters(settings)?;
         }
 
-        for directory in empty.into_iter().filter(|it| **it != self.metadata_log_dir) {
+        for directory in empty.into_iter().filter(|directory| **directory != self.metadata_log_dir)
+        {
             format_directory(directory, &cluster_id, self.node, Clock::new())
                 .map_err(SettingsError::new)?;
         }

@@ -350,7 +350,9 @@ impl Settings {
         for (name, resolved) in resolved {
             let place = self.setting_location(&name);
             let missing = resolved.unresolved_references.into_iter();
-            self.warnings.extend(missing.map(|it| format!("{place}: {name}: {it} has no value")));
+            self.warnings.extend(
+                missing.map(|reference| format!("{place}: {name}: {reference} has no value")),
+            );
             if let Some(entry) = self.entries.get_mut(&name)
                 && entry.value != resolved.text
             {

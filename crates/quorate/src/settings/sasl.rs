@@ -189,7 +189,7 @@ impl JaasContext {
             mechanism,
             username: username.clone(),
             password: Secret::new(password.clone()),
-            by_token: option("tokenauth").is_some_and(|it| it.eq_ignore_ascii_case("true")),
+            by_token: option("tokenauth").is_some_and(|value| value.eq_ignore_ascii_case("true")),
         })
     }
 

@@ -105,7 +105,7 @@ pub fn find_listener_setting(name: &str) -> Option<&'static ConfigKey> {
     let (_, key) = name.strip_prefix("listener.name.")?.split_once('.')?;
     let can_be_set_for_listener = |key: &&ConfigKey| {
         LISTENER_CONNECTION_LIMITS.contains(&key.name)
-            || ["ssl.", "sasl."].iter().any(|it| key.name.starts_with(it))
+            || ["ssl.", "sasl."].iter().any(|prefix| key.name.starts_with(prefix))
     };
     find_controller_setting(key).filter(can_be_set_for_listener)
 }

@@ -56,8 +56,10 @@ impl Settings {
         old: &LoadedCertificate,
         new: &LoadedCertificate,
     ) -> Result<(), SettingsError> {
-        let settings =
-            new.listener.as_ref().map_or_else(|| self.clone(), |it| self.for_listener(it));
+        let settings = new
+            .listener
+            .as_ref()
+            .map_or_else(|| self.clone(), |listener| self.for_listener(listener));
 
         if new.subject != old.subject && !settings.boolean_value(ALLOW_DN_CHANGES) {
             return Err(SettingsError::new(format!(
@@ -66,7 +68,8 @@ impl Settings {
             )));
         }
 
-        let removed = old.alternative_names.iter().find(|it| !new.alternative_names.contains(it));
+        let removed =
+            old.alternative_names.iter().find(|name| !new.alternative_names.contains(name));
         if let Some(name) = removed.filter(|_| !settings.boolean_value(ALLOW_SAN_CHANGES)) {
             return Err(SettingsError::new(format!(
                 "the new certificate lacks the alternative name {name}, which needs {ALLOW_SAN_CHANGES}=true"

@@ -200,7 +200,8 @@ impl StatusReader {
         WorkerStatus {
             is_running,
             has_session: is_running && broker.is_unfenced,
-            is_leaving: is_running && image.broker(id).is_some_and(|it| it.in_controlled_shutdown),
+            is_leaving: is_running
+                && image.broker(id).is_some_and(|broker| broker.in_controlled_shutdown),
             has_passed_trial: broker.has_passed_trial,
             ejection: image.worker_ejection(id).map(|ejection| ejection.cause),
             lease_remaining,
@@ -220,8 +221,8 @@ const WORKER_METRICS: &[MetricDefinition<WorkerStatus>] = &[
     MetricDefinition::new("–", "quorate_worker_lease_remaining_seconds", Gauge, "How long the lease is still valid; 0 if it has expired.", OptionalNumber(|s| s.lease_remaining.map(|rest| rest.as_secs_f64()))),
     MetricDefinition::new("–", "quorate_worker_controller_contact_age_seconds", Gauge, "Time since the active controller has last responded.", OptionalNumber(|s| s.since_controller_contact.map(|age| age.as_secs_f64()))),
     MetricDefinition::new("–", "quorate_worker_shards", Gauge, "Shards of the worker, by phase.", Samples(write_shards)),
-    MetricDefinition::new("–", "quorate_worker_calls_running", Gauge, "Running calls of the owner, by method.", Samples(|s, text| write_calls(s, text, |it| it.running as f64))),
-    MetricDefinition::new("–", "quorate_worker_call_failures_total", Counter, "Calls that have failed, panicked, timed out or were cancelled, by method.", Samples(|s, text| write_calls(s, text, |it| it.failed as f64))),
+    MetricDefinition::new("–", "quorate_worker_calls_running", Gauge, "Running calls of the owner, by method.", Samples(|s, text| write_calls(s, text, |calls| calls.running as f64))),
+    MetricDefinition::new("–", "quorate_worker_call_failures_total", Counter, "Calls that have failed, panicked, timed out or were cancelled, by method.", Samples(|s, text| write_calls(s, text, |calls| calls.failed as f64))),
     MetricDefinition::new("–", "quorate_worker_call_duration_seconds", MetricKind::Histogram, "Duration of the calls that have ended, by method.", Samples(write_call_durations)),
 ];
 

@@ -160,8 +160,9 @@ fn awaited_work(
     }
 
     // Only a replica in the ISR can take over.
-    let can_lead = |it: &NodeId| image.broker_mark(*it).is_none();
-    let (key, _) = image.topics().leaders_on(id).find(|(_, it)| !it.isr.iter().any(can_lead))?;
+    let can_lead = |replica: &NodeId| image.broker_mark(*replica).is_none();
+    let (key, _) =
+        image.topics().leaders_on(id).find(|(_, partition)| !partition.isr.iter().any(can_lead))?;
     let topic = image.topics().by_id(key.topic)?;
     Some(format!("another replica of {}-{} to join the ISR", topic.name(), key.index))
 }

@@ -124,7 +124,8 @@ impl Brokers {
 impl List {
     fn run(&self) -> anyhow::Result<bool> {
         let image = self.controllers.read_metadata()?;
-        let brokers = Vec::from_iter(image.brokers().map(|it| ListedBroker::new(&image, it)));
+        let brokers =
+            Vec::from_iter(image.brokers().map(|broker| ListedBroker::new(&image, broker)));
         if self.json {
             output::print_json(&brokers);
             return Ok(true);

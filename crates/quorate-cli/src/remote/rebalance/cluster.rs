@@ -105,7 +105,8 @@ impl VolumeSpace {
 impl Broker {
     /// Whether it gets no new replicas.
     pub fn is_cordoned(&self) -> bool {
-        !self.directories.is_empty() && self.directories.iter().all(|it| it.is_cordoned)
+        !self.directories.is_empty()
+            && self.directories.iter().all(|directory| directory.is_cordoned)
     }
 }
 
@@ -187,7 +188,10 @@ impl Partition {
 
     /// Where a broker has its replica after a move between directories that is in progress.
     pub fn location(&self, broker: i32) -> Option<&ReplicaLocation> {
-        self.locations.iter().filter(|it| it.broker == broker).max_by_key(|it| it.is_future)
+        self.locations
+            .iter()
+            .filter(|location| location.broker == broker)
+            .max_by_key(|location| location.is_future)
     }
 
     /// Whether a broker should have a replica, but none of its working log directories has it.
@@ -385,7 +389,7 @@ impl ClusterLayout {
         let cordoned = configs
             .into_iter()
             .flatten()
-            .find(|it| it.name == CORDONED_LOG_DIRS)
+            .find(|config| config.name == CORDONED_LOG_DIRS)
             .and_then(|config| config.value.as_deref())
             .unwrap_or("");
 
@@ -443,7 +447,11 @@ impl ClusterLayout {
     pub fn has_broker(&self, id: i32) -> bool {
         self.brokers.contains_key(&id)
             || self.fenced_brokers.contains(&id)
-            || self.partitions.iter().flat_map(Partition::current_replicas).any(|it| it == id)
+            || self
+                .partitions
+                .iter()
+                .flat_map(Partition::current_replicas)
+                .any(|replica| replica == id)
     }
 
     /// The brokers that have replicas but do not run.

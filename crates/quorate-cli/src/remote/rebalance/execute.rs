@@ -610,7 +610,8 @@ impl PlanExecution<'_> {
 /// The error of a whole request. With ZooKeeper, a broker that is not the controller says so for
 /// each partition.
 fn election_error(response: &ElectLeadersResponse) -> ErrorCode {
-    let mut results = response.replica_election_results.iter().flat_map(|it| &it.partition_result);
+    let mut results =
+        response.replica_election_results.iter().flat_map(|topic| &topic.partition_result);
     if results.any(|result| result.error_code == ErrorCode::NotController) {
         return ErrorCode::NotController;
     }

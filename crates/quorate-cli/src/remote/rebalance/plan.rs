@@ -117,7 +117,8 @@ impl PlanOptions<'_> {
         }
 
         if self.measure == Measure::Bytes
-            && let Some((id, _)) = cluster.brokers.iter().find(|(_, it)| it.is_without_sizes)
+            && let Some((id, _)) =
+                cluster.brokers.iter().find(|(_, broker)| broker.is_without_sizes)
         {
             bail!("broker {id} does not report the sizes of its replicas. Use --by replicas");
         }
@@ -196,7 +197,8 @@ impl RebalancePlan {
         options: &PlanOptions<'_>,
     ) -> anyhow::Result<RebalancePlan> {
         options.validate(cluster)?;
-        let selected: Vec<bool> = cluster.topics.iter().map(|it| options.is_selected(it)).collect();
+        let selected: Vec<bool> =
+            cluster.topics.iter().map(|topic| options.is_selected(topic)).collect();
         let mut plan = RebalancePlan::default();
         plan.cancel_reassignments(cluster, options.removed, &selected);
         let cluster = &*cluster;
@@ -409,7 +411,8 @@ impl RebalancePlan {
         options: &PlanOptions<'_>,
     ) -> anyhow::Result<()> {
         // The rack of a stopped broker is not known. It counts as a rack of its own.
-        let rack = |id: &i32| cluster.brokers.get(id).map(|it| it.rack.as_deref()).ok_or(*id);
+        let rack =
+            |id: &i32| cluster.brokers.get(id).map(|broker| broker.rack.as_deref()).ok_or(*id);
         // The other rack may have no broker that the rules of a topic allow.
         let topics = options.placer_topics(cluster);
         let has_rules = Vec::from_iter(topics.iter().map(|topic| {
@@ -461,28 +464,28 @@ impl RebalancePlan {
             }
         }
 
-        let brokers = cluster.brokers.iter().filter(|(_, it)| it.ejection.is_none());
+        let brokers = cluster.brokers.iter().filter(|(_, broker)| broker.ejection.is_none());
         for (id, broker) in
-            brokers.filter(|(id, it)| it.directories.len() > 1 && options.is_target(**id))
+            brokers.filter(|(id, broker)| broker.directories.len() > 1 && options.is_target(**id))
         {
             let held = on_broker.remove(id).unwrap_or_default();
-            let replicas: Vec<AssignedPartition> = held
-                .iter()
-                .map(|at| {
-                    let partition = &cluster.partitions[*at];
-                    let is_new = !partition.replicas.contains(id);
-                    let location = partition.location(*id).filter(|_| !is_new);
-                    AssignedPartition {
-                        topic_number: partition.topic,
-                        replicas: vec![
-                            location.map_or(NO_DIRECTORY, |it| NodeId(it.directory as i32)),
-                        ],
-                        replica_bytes: partition.bytes,
-                        is_movable: is_new
-                            || is_movable(*at) && !partition.is_moving && location.is_some(),
-                    }
-                })
-                .collect();
+            let replicas: Vec<AssignedPartition> =
+                held.iter()
+                    .map(|at| {
+                        let partition = &cluster.partitions[*at];
+                        let is_new = !partition.replicas.contains(id);
+                        let location = partition.location(*id).filter(|_| !is_new);
+                        AssignedPartition {
+                            topic_number: partition.topic,
+                            replicas: vec![location.map_or(NO_DIRECTORY, |location| {
+                                NodeId(location.directory as i32)
+                            })],
+                            replica_bytes: partition.bytes,
+                            is_movable: is_new
+                                || is_movable(*at) && !partition.is_moving && location.is_some(),
+                        }
+                    })
+                    .collect();
 
             let as_brokers: Vec<UsableBroker> = (0..broker.directories.len() as i32)
                 .map(|index| UsableBroker::new(index, None))
@@ -542,7 +545,7 @@ impl RebalancePlan {
     ) -> [Option<usize>; 2] {
         let before = &cluster.partitions[partition];
         let is_new = !before.replicas.contains(&broker);
-        let old = before.location(broker).filter(|_| !is_new).map(|it| it.directory);
+        let old = before.location(broker).filter(|_| !is_new).map(|location| location.directory);
         let new = match self.target_directories.get(&(partition, broker)) {
             Some(planned) => Some(*planned),
             None if !self.replicas[partition].contains(&broker) => None,
@@ -603,15 +606,24 @@ fn explain_planner_error(
             let reason = format!(
                 "cannot balance {name}: {error}. Add a broker, or lower the replication factor"
             );
-            (find_partitions(cluster, |it| it.replicas.len() > *brokers), vec![reason])
+            (
+                find_partitions(cluster, |partition| partition.replicas.len() > *brokers),
+                vec![reason],
+            )
         }
         RebalanceError::NoReceiver { partition } => {
-            let stuck = find_partitions(cluster, |it| lacks_receivers(it, options, receivers));
+            let stuck = find_partitions(cluster, |partition| {
+                lacks_receivers(partition, options, receivers)
+            });
             (stuck, vec![explain_missing_receiver(cluster, options, receivers, *partition)])
         }
         RebalanceError::Undrainable { partitions } => {
-            let stuck = partitions.iter().map(|it| (it.partition, it.reason.as_str()));
-            (partitions.iter().map(|it| it.partition).collect(), explain_rules(cluster, stuck))
+            let stuck =
+                partitions.iter().map(|violation| (violation.partition, violation.reason.as_str()));
+            (
+                partitions.iter().map(|violation| violation.partition).collect(),
+                explain_rules(cluster, stuck),
+            )
         }
         _ => (Vec::new(), vec![format!("cannot balance the cluster: {error}")]),
     }

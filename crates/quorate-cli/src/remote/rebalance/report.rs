@@ -180,7 +180,8 @@ fn is_balanced(amounts: &[u64], measure: Measure) -> bool {
 
 /// What else the plan does, and what it cannot do.
 fn notes(cluster: &ClusterLayout, plan: &RebalancePlan, options: &PlanOptions<'_>) -> Vec<String> {
-    let mut notes = Vec::from_iter(plan.stuck_reasons.iter().map(|it| format!("Left out: {it}")));
+    let mut notes =
+        Vec::from_iter(plan.stuck_reasons.iter().map(|reason| format!("Left out: {reason}")));
     for at in plan.cancelled_reassignments.keys() {
         notes.push(format!("--execute cancels {}.", cancellation_text(cluster, plan, *at)));
     }
@@ -237,8 +238,9 @@ fn notes(cluster: &ClusterLayout, plan: &RebalancePlan, options: &PlanOptions<'_
     }
 
     let mut note_brokers = |fits: fn(&Broker) -> bool, note: &str| {
-        let ids =
-            join_ids(cluster.responding_brokers().filter(|(_, it)| fits(it)).map(|(id, _)| id));
+        let ids = join_ids(
+            cluster.responding_brokers().filter(|(_, broker)| fits(broker)).map(|(id, _)| id),
+        );
         notes.extend((!ids.is_empty()).then(|| format!("Brokers {ids}: {note}.")));
     };
     note_brokers(

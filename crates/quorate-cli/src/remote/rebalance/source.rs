@@ -70,8 +70,11 @@ impl ClusterSource {
         // The marks of another cluster would drain brokers of this one.
         for broker in &described.brokers {
             let registration = image.broker(NodeId(broker.node_id));
-            let mut listeners = registration.iter().flat_map(|it| &it.endpoints);
-            if !listeners.any(|it| it.host == broker.host && i32::from(it.port) == broker.port) {
+            let mut listeners =
+                registration.iter().flat_map(|registration| &registration.endpoints);
+            if !listeners.any(|listener| {
+                listener.host == broker.host && i32::from(listener.port) == broker.port
+            }) {
                 bail!(
                     "broker {} at {}:{} is not registered at {servers}. Are they the controllers of this cluster?",
                     broker.node_id,
@@ -96,7 +99,8 @@ impl ClusterSource {
             return Ok(());
         }
 
-        let topics = Vec::from_iter(described.topics.iter().filter_map(|it| it.name.as_deref()));
+        let topics =
+            Vec::from_iter(described.topics.iter().filter_map(|topic| topic.name.as_deref()));
         let owners =
             self.client.administer(async |admin| admin.are_single_owner(&topics).await)??;
         for (name, is_single_owner) in topics.iter().zip(owners) {
@@ -168,7 +172,10 @@ impl ClusterLayout {
     pub fn usable_broker(&self, id: i32) -> UsableBroker {
         match &self.image {
             Some(image) => usable_broker(image, NodeId(id)),
-            None => UsableBroker::new(id, self.brokers.get(&id).and_then(|it| it.rack.as_deref())),
+            None => UsableBroker::new(
+                id,
+                self.brokers.get(&id).and_then(|broker| broker.rack.as_deref()),
+            ),
         }
     }
 }

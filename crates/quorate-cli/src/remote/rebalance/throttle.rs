@@ -78,7 +78,8 @@ impl ThrottleRates {
     /// Reads the rates of a broker, without defaults.
     pub fn from_configs(configs: &[DescribeConfigsResourceResult]) -> ThrottleRates {
         ThrottleRates(THROTTLE_RATE_KEYS.map(|key| {
-            let mut configs = configs.iter().filter(|it| it.config_source == DYNAMIC_BROKER_CONFIG);
+            let mut configs =
+                configs.iter().filter(|config| config.config_source == DYNAMIC_BROKER_CONFIG);
             configs.find(|config| config.name == key)?.value.as_ref()?.trim().parse().ok()
         }))
     }
@@ -199,7 +200,8 @@ impl<'a> ReplicationThrottle<'a> {
     }
 
     fn write_rates(&self, id: i32, mode: AlterMode) -> anyhow::Result<()> {
-        let values = ThrottleRates::own(self.rate).0.map(|rate| rate.map(|it| it.to_string()));
+        let values =
+            ThrottleRates::own(self.rate).0.map(|rate| rate.map(|bytes| bytes.to_string()));
         self.alter_broker(id, THROTTLE_RATE_KEYS.into_iter().zip(values), mode)
     }
 
@@ -350,7 +352,7 @@ fn entries(list: &str) -> impl Iterator<Item = &str> {
 fn foreign_entries(list: &str) -> Vec<&str> {
     let mut entries: Vec<&str> = entries(list).collect();
     if let [Some(first), Some(last)] =
-        MARKERS.map(|marker| entries.iter().position(|it| *it == marker))
+        MARKERS.map(|marker| entries.iter().position(|entry| *entry == marker))
         && first < last
     {
         entries.drain(first..last);

@@ -135,7 +135,11 @@ impl<'a> Volumes<'a> {
         let (id, index) = volume.directories[0];
         let path = &self.cluster.brokers[&id].directories[index].path;
         let described = describe_log_dirs(client, id, Some(Vec::new()))?.results;
-        match described.iter().find(|it| it.log_dir == *path).and_then(VolumeSpace::of_directory) {
+        match described
+            .iter()
+            .find(|directory| directory.log_dir == *path)
+            .and_then(VolumeSpace::of_directory)
+        {
             Some(space) => Ok(space.available_bytes()),
             None => {
                 bail!("{path} on broker {id} has failed. Run the command again to plan without it")
@@ -146,7 +150,7 @@ impl<'a> Volumes<'a> {
     /// What the moves in progress still have to write to a volume.
     fn pending_bytes(&self, volume: &Volume) -> u64 {
         let mut pending = 0_u64;
-        for partition in self.cluster.partitions.iter().filter(|it| it.is_moving) {
+        for partition in self.cluster.partitions.iter().filter(|partition| partition.is_moving) {
             for location in &partition.locations {
                 let is_new =
                     location.is_future || partition.adding_replicas.contains(&location.broker);

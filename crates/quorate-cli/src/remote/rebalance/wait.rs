@@ -44,7 +44,8 @@ impl<'a> MoveWait<'a> {
         let mut receivers = BTreeSet::from_iter(new_replicas());
         for at in batch {
             receivers.extend(plan.directories_of(*at).map(|(broker, _)| broker));
-            let future = cluster.partitions[*at].locations.iter().filter(|it| it.is_future);
+            let future =
+                cluster.partitions[*at].locations.iter().filter(|location| location.is_future);
             receivers.extend(future.map(|location| location.broker));
         }
 
@@ -115,7 +116,8 @@ impl<'a> MoveWait<'a> {
 
         let current = self.execution.read_partitions(moving)?;
         for (at, state) in moving.iter().filter_map(|at| Some((*at, current.get(at)?))) {
-            let is_new = |id: &i32| plan.receiving_brokers(cluster, at).any(|it| it == *id);
+            let is_new =
+                |id: &i32| plan.receiving_brokers(cluster, at).any(|receiver| receiver == *id);
             let is_lagging =
                 |id: &&i32| plan.replicas[at].contains(id) && !state.isr_nodes.contains(id);
             let (new, old): (Vec<i32>, Vec<i32>) =

@@ -93,10 +93,10 @@ pub(super) fn report_denials_in_response(
     const TOPIC_DENIED: ErrorCode = ErrorCode::TopicAuthorizationFailed;
     match response {
         Response::Metadata(response) => {
-            for topic in response.topics.iter().filter(|it| it.error_code == TOPIC_DENIED) {
+            for topic in response.topics.iter().filter(|topic| topic.error_code == TOPIC_DENIED) {
                 // The response hides the name of a topic that was requested by its id.
                 let by_id = request.metadata().topics().by_id(TopicId(topic.topic_id));
-                let name = topic.name.as_deref().or(by_id.map(|it| &**it.name()));
+                let name = topic.name.as_deref().or(by_id.map(|topic| &**topic.name()));
                 let name = name.unwrap_or_default();
 
                 // A client that may describe the topic was denied its automatic creation.
@@ -109,7 +109,7 @@ pub(super) fn report_denials_in_response(
         }
 
         Response::DescribeTopicPartitions(response) => {
-            for topic in response.topics.iter().filter(|it| it.error_code == TOPIC_DENIED) {
+            for topic in response.topics.iter().filter(|topic| topic.error_code == TOPIC_DENIED) {
                 let name = topic.name.as_deref().unwrap_or_default();
                 request.report_denial(AclOperation::DESCRIBE, ResourceType::TOPIC, name);
             }

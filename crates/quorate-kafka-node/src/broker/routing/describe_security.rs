@@ -160,16 +160,20 @@ pub(super) fn describe_delegation_tokens(
     };
 
     let named: Option<BTreeSet<String>> = body.owners.as_ref().map(|owners| {
-        owners.iter().map(|it| format!("{}:{}", it.principal_type, it.principal_name)).collect()
+        owners
+            .iter()
+            .map(|owner| format!("{}:{}", owner.principal_type, owner.principal_name))
+            .collect()
     });
     let client = request.principal().to_string();
     let authorizer = request.authorizer();
     let is_listed = |(id, token): &(&str, &DelegationToken)| {
         let principals = || [&token.owner, &token.requester].into_iter().chain(&token.renewers);
-        let is_requested =
-            named.as_ref().is_none_or(|named| principals().any(|it| named.contains(it)));
+        let is_requested = named
+            .as_ref()
+            .is_none_or(|named| principals().any(|principal| named.contains(principal)));
         is_requested
-            && (principals().any(|it| *it == client)
+            && (principals().any(|principal| *principal == client)
                 || authorizer.allows(AclOperation::DESCRIBE, ResourceType::DELEGATION_TOKEN, id)
                 || authorizer.allows(
                     AclOperation::DESCRIBE_TOKENS,

@@ -100,17 +100,17 @@ fn reject_security_change(request: &ClientRequest, decoded: &Request) -> Option<
         Request::IncrementalAlterConfigs(body) => body
             .resources
             .iter()
-            .filter(|it| is_this_broker(it.resource_type, &it.resource_name))
-            .flat_map(|it| &it.configs)
-            .find(|it| it.config_operation != DELETE && is_static_only(&it.name))
-            .map(|it| &it.name),
+            .filter(|resource| is_this_broker(resource.resource_type, &resource.resource_name))
+            .flat_map(|resource| &resource.configs)
+            .find(|config| config.config_operation != DELETE && is_static_only(&config.name))
+            .map(|config| &config.name),
         Request::AlterConfigs(body) => body
             .resources
             .iter()
-            .filter(|it| is_this_broker(it.resource_type, &it.resource_name))
-            .flat_map(|it| &it.configs)
-            .find(|it| is_static_only(&it.name))
-            .map(|it| &it.name),
+            .filter(|resource| is_this_broker(resource.resource_type, &resource.resource_name))
+            .flat_map(|resource| &resource.configs)
+            .find(|config| is_static_only(&config.name))
+            .map(|config| &config.name),
         _ => None,
     }?;
     let message = format!(

@@ -150,7 +150,8 @@ impl fmt::Display for Case {
         for (id, worker) in self.workers.iter().enumerate() {
             write!(f, "worker {id}: weight {}", worker.weight)?;
             write!(f, "{}, shards with loads:", if worker.has_ssd { ", SSD" } else { "" })?;
-            for shard in self.shards.iter().filter(|it| it.worker % self.workers.len() == id) {
+            for shard in self.shards.iter().filter(|shard| shard.worker % self.workers.len() == id)
+            {
                 let load = shard.load.map_or("unknown".to_owned(), |load| load.to_string());
                 write!(f, " {load}{}", if shard.needs_ssd { " (needs SSD)" } else { "" })?;
             }

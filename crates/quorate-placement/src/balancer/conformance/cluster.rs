@@ -79,10 +79,9 @@ impl Cluster {
             let replicas = [0, 1, 2].map(|next| broker_id(partition.first_broker + next)).to_vec();
             PartitionView { index, leader: replicas[0], replicas, out_of_sync: Vec::new() }
         });
-        let slow_followers = case
-            .partitions
-            .iter()
-            .map(|it| it.has_slow_follower.then(|| broker_id(it.first_broker + 1)));
+        let slow_followers = case.partitions.iter().map(|partition| {
+            partition.has_slow_follower.then(|| broker_id(partition.first_broker + 1))
+        });
 
         let mut cluster = Cluster {
             rng: Rng::new(case.seed),
@@ -166,7 +165,7 @@ impl Cluster {
         let own = self
             .shards
             .iter()
-            .filter(|it| it.view.target.unwrap_or(it.view.owner) == worker.broker.id);
+            .filter(|shard| shard.view.target.unwrap_or(shard.view.owner) == worker.broker.id);
         own.map(ModelShard::load).sum::<u64>() as f64 / f64::from(worker.broker.weight)
     }
 
@@ -185,12 +184,12 @@ impl Cluster {
         let fenced = (state == BrokerAvailability::Fenced).then_some(self.workers[at].broker.id);
         for shard in &mut self.shards {
             let mut others =
-                self.workers.iter().filter(|it| it.state == BrokerAvailability::Active);
+                self.workers.iter().filter(|worker| worker.state == BrokerAvailability::Active);
             if fenced.is_some_and(|id| shard.view.owner == id || shard.view.target == Some(id)) {
                 shard.view.target = None;
             }
             if fenced == Some(shard.view.owner)
-                && let Some(next) = others.find(|it| shard.is_allowed_on(it))
+                && let Some(next) = others.find(|worker| shard.is_allowed_on(worker))
             {
                 shard.view.owner = next.broker.id;
             }
@@ -208,7 +207,7 @@ impl Cluster {
                 continue;
             }
 
-            let allowed = self.active_workers().filter(|it| shard.is_allowed_on(it));
+            let allowed = self.active_workers().filter(|worker| shard.is_allowed_on(worker));
             if let Some(next) = allowed.min_by(|a, b| self.level(a).total_cmp(&self.level(b))) {
                 self.shards[at].view.owner = next.broker.id;
                 self.move_count += 1;
@@ -246,7 +245,7 @@ impl Cluster {
         let nodes = self.workers.iter_mut().chain(&mut self.brokers);
         nodes
             .map(|node| std::mem::replace(&mut node.in_sync_for, DELAY))
-            .filter(|it| *it < DELAY)
+            .filter(|time| *time < DELAY)
             .count()
             > 0
     }
@@ -267,7 +266,7 @@ impl Cluster {
     /// flight.
     pub(super) fn end_some_moves(&mut self) -> bool {
         let mut had_moves = false;
-        for shard in self.shards.iter_mut().filter(|it| Some(it.view.index) != self.hanging) {
+        for shard in self.shards.iter_mut().filter(|shard| Some(shard.view.index) != self.hanging) {
             let Some(target) = shard.view.target else { continue };
             had_moves = true;
             if !self.rng.one_in(3) {

@@ -176,7 +176,8 @@ impl Run<'_> {
 
     fn check_delays(&self, next: &Move) -> Outcome {
         let from = self.cluster.node(next.from);
-        let is_misplaced = self.cluster.moved_shard(next).is_some_and(|it| !it.is_allowed_on(from));
+        let is_misplaced =
+            self.cluster.moved_shard(next).is_some_and(|shard| !shard.is_allowed_on(from));
         if self.cluster.node(next.to).in_sync_for < DELAY
             && !from.state.is_leaving()
             && !is_misplaced
@@ -215,13 +216,14 @@ impl Run<'_> {
     }
 
     fn resting_shards(&self) -> impl Iterator<Item = (&ModelShard, &BrokerView)> {
-        let resting = self.cluster.shards.iter().filter(|it| it.view.target.is_none());
+        let resting = self.cluster.shards.iter().filter(|shard| shard.view.target.is_none());
         resting.map(|shard| (shard, self.cluster.node(shard.view.owner)))
     }
 
     fn check_owners(&self) -> Outcome {
         for (shard, owner) in self.resting_shards() {
-            let Some(other) = self.cluster.active_workers().find(|it| shard.is_allowed_on(it))
+            let Some(other) =
+                self.cluster.active_workers().find(|worker| shard.is_allowed_on(worker))
             else {
                 continue;
             };
@@ -275,7 +277,7 @@ impl Run<'_> {
         let mean_level = total / cluster.active_workers().map(weight).sum::<f64>();
 
         for (shard, from) in
-            self.resting_shards().filter(|(_, it)| it.state == BrokerAvailability::Active)
+            self.resting_shards().filter(|(_, owner)| owner.state == BrokerAvailability::Active)
         {
             // The shard is not negligible, and the receiver does not end above the giver.
             let load = shard.load() as f64;

@@ -538,8 +538,9 @@ impl<'a> ReplicaBalancer<'a> {
     /// leader.
     pub(super) fn into_changed_partitions(self) -> Vec<PlannedPartition> {
         let all = self.partitions.into_iter().zip(self.has_moved);
-        let changed = all
-            .filter(|(it, has_moved)| *has_moved || self.planner.rules.has_rules(it.topic_number));
+        let changed = all.filter(|(partition, has_moved)| {
+            *has_moved || self.planner.rules.has_rules(partition.topic_number)
+        });
         changed.map(|(partition, _)| partition).collect()
     }
 }

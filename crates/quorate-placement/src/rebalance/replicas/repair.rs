@@ -59,7 +59,7 @@ impl ReplicaBalancer<'_> {
         if partitions.is_empty() {
             return Ok(());
         }
-        partitions.sort_by_key(|it| it.partition);
+        partitions.sort_by_key(|violation| violation.partition);
         Err(RebalanceError::Undrainable { partitions })
     }
 

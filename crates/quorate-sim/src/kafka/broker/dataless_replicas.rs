@@ -160,7 +160,8 @@ impl DatalessReplicas {
         let Some(fetcher) = self.fetchers.get_mut(&leader) else {
             return;
         };
-        let Some(SentFetch { partitions: sent, .. }) = fetcher.in_flight.take_if(|it| it.id == id)
+        let Some(SentFetch { partitions: sent, .. }) =
+            fetcher.in_flight.take_if(|fetch| fetch.id == id)
         else {
             return;
         };

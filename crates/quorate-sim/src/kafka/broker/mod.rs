@@ -99,7 +99,7 @@ impl BrokerProcess {
         let image = broker.metadata_cache().image();
         let own = image.broker(broker.lifecycle().config().node_id);
         let was_active =
-            std::mem::replace(&mut self.is_active, own.is_some_and(|it| it.is_active()));
+            std::mem::replace(&mut self.is_active, own.is_some_and(|broker| broker.is_active()));
         if self.is_active && !was_active {
             self.replicas.on_unfenced();
         }
@@ -121,7 +121,8 @@ impl BrokerProcess {
             };
 
             // A fetch without an address times out.
-            if let Some(endpoint) = image.broker(leader).and_then(|it| it.endpoint(BROKER_LISTENER))
+            if let Some(endpoint) =
+                image.broker(leader).and_then(|broker| broker.endpoint(BROKER_LISTENER))
             {
                 let to = Address::new(endpoint.host.clone(), endpoint.port);
                 self.fetches.insert(id, leader);

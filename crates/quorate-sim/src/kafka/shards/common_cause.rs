@@ -156,13 +156,13 @@ impl<W: ShardWorkload> CommonCausePhase<'_, W> {
                 let delay = if stay_away { self.plan.duration } else { SAMPLE_INTERVAL };
                 self.kill_first(killed_count, delay);
             }
-            Cause::Cut => self.machines.iter().for_each(|it| self.sim.nodes.isolate(*it)),
+            Cause::Cut => self.machines.iter().for_each(|machine| self.sim.nodes.isolate(*machine)),
         }
     }
 
     fn add_further_faults(&mut self) -> CheckResult {
         if let Some(fault) = self.plan.storage_fault {
-            self.machines.iter().for_each(|it| self.sim.set_storage_fault(*it, fault));
+            self.machines.iter().for_each(|machine| self.sim.set_storage_fault(*machine, fault));
         }
         if self.plan.has_failover
             && let Some(active) = self.sim.nodes.active_controller()
@@ -227,7 +227,9 @@ impl<W: ShardWorkload> CommonCausePhase<'_, W> {
 
             let poisoned = std::mem::take(&mut self.sim.faults.lock().poisoned);
             for machine in self.sim.running_workers() {
-                if poisoned.iter().any(|(it, _)| *it == machine) || self.is_overloaded(machine) {
+                if poisoned.iter().any(|(other, _)| *other == machine)
+                    || self.is_overloaded(machine)
+                {
                     self.kill(machine, self.restart_delay());
                     self.crash_count += 1;
                 }
@@ -249,8 +251,9 @@ impl<W: ShardWorkload> CommonCausePhase<'_, W> {
         let shards = all_shards(self.sim.image());
         let id = self.sim.workers[&machine].id;
         let invariants = self.sim.invariants.lock();
-        let held =
-            shards.iter().filter(|it| invariants.serving_machine(it.id, id, it.epoch).is_some());
+        let held = shards
+            .iter()
+            .filter(|shard| invariants.serving_machine(shard.id, id, shard.epoch).is_some());
         held.count() * self.plan.worker_count * 2 > shards.len() * 3
     }
 

@@ -118,7 +118,8 @@ impl ShardOwner for CounterOwner {
         use_storage(&self.context).await?;
 
         let mut storage = self.storage.lock();
-        let is_owner = storage.counters.get(&counter.id).is_some_and(|it| it.0 == counter.epoch);
+        let is_owner =
+            storage.counters.get(&counter.id).is_some_and(|stored| stored.0 == counter.epoch);
         if reason == CloseReason::Deleted && is_owner {
             let tombstone = storage.tombstones.entry(counter.id).or_insert(counter.epoch);
             *tombstone = counter.epoch.max(*tombstone);
@@ -168,7 +169,7 @@ impl ShardWorkload for Counters {
         } else {
             counter.grant().check()?;
         }
-        staleness.map_or(Ok(()), |it| Err(format!("a stale response: {it}").into()))
+        staleness.map_or(Ok(()), |reason| Err(format!("a stale response: {reason}").into()))
     }
 }
 

@@ -106,7 +106,9 @@ impl<W: ShardWorkload> ShardSimulation<W> {
 
     pub(super) fn delay_responses(&mut self, worker: NodeId, api: ApiKey, time: Duration) {
         self.nodes.note(Some(worker), || format!("gets responses to {} {time:?} late", api.name()));
-        self.worker_process(worker).into_iter().for_each(|it| it.set_delay(Some((api, time))));
+        self.worker_process(worker)
+            .into_iter()
+            .for_each(|process| process.set_delay(Some((api, time))));
     }
 
     /// The worker gets its last renewal late, or sends its reports again.
@@ -129,7 +131,9 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         self.set_heartbeat_loss(workers, true);
         self.run_for(session / 2)?;
 
-        workers.iter().for_each(|it| self.delay_responses(*it, ApiKey::Fetch, UNNOTICED_LAG));
+        workers
+            .iter()
+            .for_each(|worker| self.delay_responses(*worker, ApiKey::Fetch, UNNOTICED_LAG));
         self.run_for(session * 6 / 10)?;
 
         self.set_heartbeat_loss(workers, false);
@@ -139,15 +143,20 @@ impl<W: ShardWorkload> ShardSimulation<W> {
     pub(super) fn set_heartbeat_loss(&mut self, workers: &[NodeId], is_lost: bool) {
         for &worker in workers {
             self.nodes.note(Some(worker), || format!("loses its heartbeats: {is_lost}"));
-            self.worker_process(worker).into_iter().for_each(|it| it.loses_heartbeats = is_lost);
+            self.worker_process(worker)
+                .into_iter()
+                .for_each(|process| process.loses_heartbeats = is_lost);
         }
     }
 
     /// Reports arrive very late, as from a connection that the worker has given up.
     fn deliver_old_heartbeats(&mut self, worker: NodeId) -> CheckResult {
         self.nodes.note(Some(worker), || "its old heartbeats arrive again".to_owned());
-        let heartbeats = self.worker_process(worker).map(|it| it.kept_heartbeats.clone());
-        heartbeats.into_iter().flatten().try_for_each(|it| self.nodes.send_to_controller(it))
+        let heartbeats = self.worker_process(worker).map(|process| process.kept_heartbeats.clone());
+        heartbeats
+            .into_iter()
+            .flatten()
+            .try_for_each(|heartbeat| self.nodes.send_to_controller(heartbeat))
     }
 
     /// The worker and its clients still know only the old topic, whose deletion erases the fences
@@ -159,7 +168,8 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         self.nodes.send_to_controller(create.clone())?;
         self.run_for(session / 2)?;
 
-        let Some(topic) = self.image().topics().by_name(RECREATED_TOPIC).map(|it| it.id()) else {
+        let Some(topic) = self.image().topics().by_name(RECREATED_TOPIC).map(|topic| topic.id())
+        else {
             return Ok(());
         };
         self.nodes.isolate(worker);

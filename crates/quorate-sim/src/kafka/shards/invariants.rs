@@ -77,7 +77,7 @@ impl ShardInvariants {
         self.deleted_topics.extend(image.topics_being_deleted());
         for holder in self.holders.values_mut().flatten() {
             holder.is_compared = false;
-            holder.may_be_lost |= image.broker(holder.worker).is_none_or(|it| it.fenced);
+            holder.may_be_lost |= image.broker(holder.worker).is_none_or(|broker| broker.fenced);
         }
     }
 

@@ -92,7 +92,8 @@ impl Operator {
             // The end of the run counts the shards that are quarantined, and retries them.
             3 if !shard.is_quarantined => (retry_request(shard), format!("elects {}", name(shard))),
             4..=7 => {
-                let moving = Vec::from_iter(shards.iter().filter(|it| it.phase.target().is_some()));
+                let moving =
+                    Vec::from_iter(shards.iter().filter(|shard| shard.phase.target().is_some()));
                 let shard = choose(rng, &moving)?;
                 (move_request(shard, None), format!("cancels the move of {}", name(shard)))
             }
@@ -110,7 +111,8 @@ impl Operator {
         rng: &mut Rng,
         image: &MetadataImage,
     ) -> (Request, String) {
-        if let Some(topic) = image.topics().iter().find(|it| it.name().starts_with(TEMPORARY_TOPIC))
+        if let Some(topic) =
+            image.topics().iter().find(|topic| topic.name().starts_with(TEMPORARY_TOPIC))
         {
             return (delete_request(topic.id()), format!("deletes {}", topic.name()));
         }

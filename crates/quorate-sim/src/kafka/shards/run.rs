@@ -407,7 +407,8 @@ impl<W: ShardWorkload> ShardSimulation<W> {
             }
         }
 
-        let leaving = image.brokers().find(|it| it.in_controlled_shutdown && !it.fenced)?;
+        let leaving =
+            image.brokers().find(|broker| broker.in_controlled_shutdown && !broker.fenced)?;
         Some(format!("worker {} has not left", leaving.id))
     }
 
@@ -429,7 +430,9 @@ impl<W: ShardWorkload> ShardSimulation<W> {
     }
 
     pub(super) fn add_missing_workers(&mut self) -> CheckResult {
-        let ids = BTreeSet::from_iter(self.running_workers().iter().map(|it| self.workers[it].id));
+        let ids = BTreeSet::from_iter(
+            self.running_workers().iter().map(|machine| self.workers[machine].id),
+        );
         (ids.len()..self.worker_count).try_for_each(|_| self.add_worker(None))
     }
 
@@ -458,7 +461,7 @@ impl<W: ShardWorkload> ShardSimulation<W> {
     /// Starts the next process of a machine, as a supervisor does. It has the same address, and
     /// perhaps a new id.
     pub(super) fn restart_worker(&mut self, machine: NodeId) -> CheckResult {
-        if let Some(worker) = self.workers.get_mut(&machine).filter(|it| it.is_ephemeral) {
+        if let Some(worker) = self.workers.get_mut(&machine).filter(|worker| worker.is_ephemeral) {
             worker.id = NodeId(FIRST_DRAWN_ID + self.drawn_id_count);
             self.drawn_id_count += 1;
         }

@@ -130,7 +130,7 @@ pub(super) fn run<W: ShardWorkload>(sim: &mut ShardSimulation<W>, seed: u64) -> 
     let end = sim.nodes.invariants.committed_log().end();
     sim.run_for(SECOND)?;
     let workers = sim.running_workers();
-    if let Some(machine) = workers.iter().find(|it| !has_caught_up(sim, **it, end)) {
+    if let Some(machine) = workers.iter().find(|machine| !has_caught_up(sim, **machine, end)) {
         return fail("slow transfers complete", format!("{machine} is fenced or behind"));
     }
 
@@ -165,8 +165,10 @@ fn begin_fault<W: ShardWorkload>(
         }
         Fault::FencedBehindChange => {
             let owner = all_shards(sim.image()).iter().find_map(|shard| shard.phase.owner());
-            let machine =
-                sim.running_workers().into_iter().find(|it| Some(sim.workers[it].id) == owner);
+            let machine = sim
+                .running_workers()
+                .into_iter()
+                .find(|machine| Some(sim.workers[machine].id) == owner);
             machine.into_iter().for_each(|machine| sim.nodes.isolate(machine));
             sim.nodes.send_to_controller(large_change())?;
             sim.run_for(12 * SECOND)?;
@@ -186,8 +188,9 @@ fn begin_fault<W: ShardWorkload>(
         }
         Fault::FailoverOnSlowDisks | Fault::FailoverWithSlowVoter => {
             let count = if fault == Fault::FailoverOnSlowDisks { 3 } else { 1 };
-            let mut voters =
-                Vec::from_iter(sim.nodes.cluster.spec.controllers.iter().map(|it| it.0));
+            let mut voters = Vec::from_iter(
+                sim.nodes.cluster.spec.controllers.iter().map(|controller| controller.0),
+            );
             voters.sort_by_key(|id| *id == leader);
             for id in &voters[..count] {
                 sim.nodes.set_disk_health(*id, DiskHealth::Slow(1000));
@@ -196,7 +199,9 @@ fn begin_fault<W: ShardWorkload>(
             sim.nodes.active_controller().into_iter().for_each(|id| sim.nodes.kill(id));
         }
         Fault::CutFromLeader => {
-            sim.running_workers().into_iter().for_each(|it| sim.nodes.block_packets(it, leader));
+            sim.running_workers()
+                .into_iter()
+                .for_each(|machine| sim.nodes.block_packets(machine, leader));
         }
     }
     Ok(())
@@ -235,7 +240,9 @@ fn measure_longest_outage<W: ShardWorkload>(
         for shard in all_shards(sim.image()) {
             let served_at = served_at.entry(shard.id).or_insert(now);
             let owner = shard.phase.owner();
-            if owner.and_then(|it| invariants.serving_machine(shard.id, it, shard.epoch)).is_some()
+            if owner
+                .and_then(|owner| invariants.serving_machine(shard.id, owner, shard.epoch))
+                .is_some()
             {
                 *served_at = now;
             }
@@ -250,6 +257,7 @@ pub(super) fn has_caught_up<W: ShardWorkload>(
     machine: NodeId,
     end: Offset,
 ) -> bool {
-    let is_active = sim.image().broker(sim.workers[&machine].id).is_some_and(|it| !it.fenced);
+    let is_active =
+        sim.image().broker(sim.workers[&machine].id).is_some_and(|broker| !broker.fenced);
     is_active && sim.worker_process(machine).is_some_and(|process| process.log_end() >= end)
 }

@@ -238,7 +238,9 @@ impl WorkerProcess {
         let Request::BrokerHeartbeat(heartbeat) = &request else {
             return true;
         };
-        if ShardReports::find_in(&heartbeat.unknown_tags).is_some_and(|it| !it.reports.is_empty()) {
+        if ShardReports::find_in(&heartbeat.unknown_tags)
+            .is_some_and(|found| !found.reports.is_empty())
+        {
             if self.kept_heartbeats.len() == KEPT_HEARTBEATS_MAX {
                 self.kept_heartbeats.pop_front();
             }
@@ -282,7 +284,8 @@ impl Node for WorkerProcess {
         let conn = input.conn();
         let api = conn.and_then(|conn| self.apis.get(&conn)).copied();
         let delay = self.delay.filter(|(delayed, _)| Some(*delayed) == api);
-        if delay.is_some() || self.delayed_inputs.iter().any(|(_, it)| it.conn() == conn) {
+        if delay.is_some() || self.delayed_inputs.iter().any(|(_, delayed)| delayed.conn() == conn)
+        {
             let at = now.mono + delay.map_or(Duration::ZERO, |(_, time)| time);
             return self.delayed_inputs.push_back((at, input));
         }

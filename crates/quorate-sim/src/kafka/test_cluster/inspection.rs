@@ -68,8 +68,8 @@ impl TestCluster {
     /// The first controller that considers itself active.
     pub fn active_controller(&self) -> Option<NodeId> {
         let mut machines = self.simulation.machines.values();
-        let active =
-            machines.find(|it| it.process.as_ref().is_some_and(KafkaProcess::is_active))?;
+        let active = machines
+            .find(|machine| machine.process.as_ref().is_some_and(KafkaProcess::is_active))?;
         Some(active.id)
     }
 

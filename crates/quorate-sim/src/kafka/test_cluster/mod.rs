@@ -478,8 +478,8 @@ impl TestCluster {
         };
 
         let machines = self.simulation.machines.values();
-        let mut brokers =
-            machines.filter(|it| it.role == MachineRole::Observer && it.process.is_some());
+        let mut brokers = machines
+            .filter(|machine| machine.role == MachineRole::Observer && machine.process.is_some());
         brokers.all(|machine| {
             let Some(KafkaProcess::Broker(node)) = &machine.process else {
                 return false;

@@ -91,7 +91,8 @@ impl TestCluster {
     fn run_storage_job(&mut self, id: NodeId) -> CheckResult {
         let now = self.simulation.clock(id);
         let storage = &mut self.simulation.cluster.node_mut(id).storage;
-        let process = self.simulation.machines.get_mut(&id).and_then(|it| it.process.as_mut());
+        let process =
+            self.simulation.machines.get_mut(&id).and_then(|machine| machine.process.as_mut());
         let Some(KafkaProcess::Broker(node)) = process else {
             // The process has stopped, and the storage ends with it.
             *storage = None;

@@ -116,7 +116,7 @@ impl HostedNode {
         let epoch = lifecycle.epoch();
         let registration = router.metadata_cache().image().broker(lifecycle.config().node_id);
         let is_unfenced = !lifecycle.is_fenced()
-            && registration.is_some_and(|it| Some(it.epoch) == epoch && !it.fenced);
+            && registration.is_some_and(|broker| Some(broker.epoch) == epoch && !broker.fenced);
         self.shared.status.send_if_modified(|status| {
             status.lease_expires_at = self.node.broker().lease_expires_at();
             status.has_passed_trial = self.node.broker().has_passed_trial();

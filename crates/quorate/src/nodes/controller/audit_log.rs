@@ -191,7 +191,7 @@ fn log_event(queued: &QueuedEvent, limiter: &mut RejectionLimiter, now: MonoTime
 
 fn log_entry(entry: &AuditEntry<'_>) {
     let fields = entry.fields();
-    let field = |key| fields.iter().find(|it| it.0 == key).map(|it| &*it.1);
+    let field = |key| fields.iter().find(|pair| pair.0 == key).map(|pair| &*pair.1);
 
     // The target of a line must be a constant.
     macro_rules! log_to {

@@ -233,7 +233,7 @@ pub(crate) fn parse_connections_per_ip(text: &str) -> Result<BTreeMap<IpAddr, us
         let found = (host, 0)
             .to_socket_addrs()
             .map_err(|error| format!("{host} has no address: {error}"))?;
-        overrides.extend(found.map(|it| (it.ip().to_canonical(), count)));
+        overrides.extend(found.map(|address| (address.ip().to_canonical(), count)));
     }
     Ok(overrides)
 }

@@ -280,7 +280,9 @@ impl ControllerSpec {
     fn discovery_node(&self, discovery: Discovery) -> DiscoveryNode {
         let mut node = DiscoveryNode::new(discovery, all_api_versions(), self.raft.retry_backoff);
         let mut nonces = Nonces::new(os_random_bytes());
-        if let Some(sasl) = self.listeners.first().and_then(|it| it.security.sasl.clone()) {
+        if let Some(sasl) =
+            self.listeners.first().and_then(|listener| listener.security.sasl.clone())
+        {
             node.require_login(sasl, nonces.fork());
         }
         if let Some(credentials) = self.client_security.credentials().cloned() {
@@ -357,7 +359,7 @@ impl ControllerSpec {
         let segment_bytes = u32::try_from(self.log.segment_bytes).unwrap_or(u32::MAX);
         let mut raft = self.raft.clone();
         raft.local = ReplicaKey::new(self.node, Some(files.id));
-        raft.endpoints = self.listeners.iter().map(|it| it.endpoint.clone()).collect();
+        raft.endpoints = self.listeners.iter().map(|listener| listener.endpoint.clone()).collect();
         raft.max_fetch_bytes = self.raft.max_fetch_bytes.min(segment_bytes);
 
         // Also without auto-join, a controller with a new disk takes the place of the voter with
@@ -389,9 +391,9 @@ impl ControllerSpec {
         // A directory that bootstraps or joins belongs to a dynamic quorum, even if its log does
         // not show that yet.
         let path = &self.metadata_log_dir;
-        let is_formatted = status
-            .bootstrap()
-            .is_some_and(|it| ClusterBootstrap::read(&*self.vfs, path, &it.cluster_id).is_err());
+        let is_formatted = status.bootstrap().is_some_and(|bootstrap| {
+            ClusterBootstrap::read(&*self.vfs, path, &bootstrap.cluster_id).is_err()
+        });
         let has_voters =
             |(_, record): &(Offset, ControlRecord)| matches!(record, ControlRecord::Voters(_));
         if !is_formatted || state.log.control_records.iter().any(has_voters) {

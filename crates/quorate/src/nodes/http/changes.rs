@@ -197,8 +197,10 @@ impl ChangeLog {
         text: impl FnOnce() -> String,
     ) {
         let group = Some(group);
-        let mut recent =
-            self.changes.iter_mut().take_while(|it| it.group.is_some() && it.is_recent(time));
+        let mut recent = self
+            .changes
+            .iter_mut()
+            .take_while(|change| change.group.is_some() && change.is_recent(time));
         match recent.find(|change| change.group == group) {
             Some(change) => change.count += count,
             None => {

@@ -45,7 +45,8 @@ impl LeaderView {
 
         let voters = partition.current_voters.iter().filter(|voter| voter.log_end_offset >= 0);
         let end = voters.clone().map(|voter| voter.log_end_offset).max()?;
-        let lags = voters.map(|it| (NodeId(it.replica_id), end.abs_diff(it.log_end_offset)));
+        let lags =
+            voters.map(|voter| (NodeId(voter.replica_id), end.abs_diff(voter.log_end_offset)));
         let problems = report
             .own_problems
             .iter()
@@ -82,7 +83,9 @@ impl LeaderClient {
 
     async fn describe_quorum(&self, address: &Address) -> Option<DescribeQuorumResponse> {
         let kept = self.connection.lock().take();
-        let connection = match kept.filter(|it| it.server() == address && it.is_usable()) {
+        let connection = match kept
+            .filter(|connection| connection.server() == address && connection.is_usable())
+        {
             Some(connection) => connection,
             None => {
                 let config = self.security.connection_config();

@@ -170,11 +170,12 @@ impl NodeReport for ControllerReport {
         let cluster_id = page.cluster_id.get()?;
         let response = page.leader.ask(page.node, quorum);
         let leader_view =
-            response.as_ref().and_then(|it| LeaderView::from_response(it, cluster_id));
-        let is_view_denied =
-            response.is_some_and(|it| it.error_code == ErrorCode::ClusterAuthorizationFailed);
+            response.as_ref().and_then(|response| LeaderView::from_response(response, cluster_id));
+        let is_view_denied = response
+            .is_some_and(|response| response.error_code == ErrorCode::ClusterAuthorizationFailed);
         let image = self.image().unwrap_or_default();
-        let overdue = self.metrics.controller.as_ref().map(|it| it.overdue_shards.clone());
+        let overdue =
+            self.metrics.controller.as_ref().map(|controller| controller.overdue_shards.clone());
         // The event loop takes this lock too.
         let changes = page.changes.lock().newest_first();
 
@@ -190,12 +191,16 @@ impl NodeReport for ControllerReport {
             certificates: self.certificates.status(),
             partitions: &page.partitions.get(&image, overdue.unwrap_or_default()),
             image: &image,
-            balancer: self.metrics.controller.as_ref().and_then(|it| it.balancer.as_ref()),
+            balancer: self
+                .metrics
+                .controller
+                .as_ref()
+                .and_then(|controller| controller.balancer.as_ref()),
             retired_controllers: self
                 .metrics
                 .controller
                 .as_ref()
-                .map_or(&[], |it| &it.retired_controllers),
+                .map_or(&[], |controller| &controller.retired_controllers),
             changes,
         };
         Some(status.to_json().to_string())

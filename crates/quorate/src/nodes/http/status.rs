@@ -60,7 +60,7 @@ impl Status<'_> {
             "clusterId": self.name(self.cluster_id),
             "time": self.now.0,
             "hasNames": self.shows_names,
-            "problems": Value::from_iter(problems.iter().map(|it| self.problem_json(it))),
+            "problems": Value::from_iter(problems.iter().map(|problem| self.problem_json(problem))),
             "quorum": self.quorum_json(&problems),
             "brokers": self.brokers_json(),
             "partitions": {
@@ -131,10 +131,14 @@ impl Status<'_> {
                 Some(view) => view.lags.get(&voter.id).copied(),
                 None => voter.lag,
             };
-            let has = |kind| problems.iter().any(|it| it.kind == kind && it.node == Some(voter.id));
+            let has = |kind| {
+                problems
+                    .iter()
+                    .any(|problem| problem.kind == kind && problem.node == Some(voter.id))
+            };
             json!({
                 "id": voter.id.0,
-                "address": voter.address.as_ref().and_then(|it| self.name(&it.to_string())),
+                "address": voter.address.as_ref().and_then(|address| self.name(&address.to_string())),
                 "lag": lag,
                 "isSilent": has(ProblemKind::SilentVoter),
                 "isLagging": has(ProblemKind::LaggingController),
@@ -157,8 +161,9 @@ impl Status<'_> {
 
     fn brokers_json(&self) -> Value {
         let mut brokers: Vec<&BrokerRegistration> = self.image.brokers().collect();
-        let is_well =
-            |it: &BrokerRegistration| it.is_active() && self.image.worker_ejection(it.id).is_none();
+        let is_well = |broker: &BrokerRegistration| {
+            broker.is_active() && self.image.worker_ejection(broker.id).is_none()
+        };
         brokers.sort_by_key(|broker| (is_well(broker), broker.id));
 
         let counts = || brokers.iter().map(|broker| self.image.topics().broker_counts(broker.id));
@@ -168,7 +173,7 @@ impl Status<'_> {
             "activeCount": brokers.iter().filter(|broker| broker.is_active()).count(),
             "replicas": scale(counts().map(|counts| counts.replicas).collect()),
             "leaders": scale(counts().map(|counts| counts.leaders).collect()),
-            "listed": Value::from_iter(brokers.iter().take(BROKERS_MAX).map(|it| self.broker_json(it))),
+            "listed": Value::from_iter(brokers.iter().take(BROKERS_MAX).map(|broker| self.broker_json(broker))),
         })
     }
 
@@ -236,11 +241,12 @@ impl Status<'_> {
 /// A name from a client, with a limited length, and without characters that hide or reorder the
 /// text around it.
 pub(super) fn shorten(name: &str) -> String {
-    let is_invisible = |it: char| {
-        it.is_control() || matches!(it, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    let is_invisible = |letter: char| {
+        letter.is_control() || matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
     };
-    let mut chars =
-        name.chars().map(|it| if is_invisible(it) { char::REPLACEMENT_CHARACTER } else { it });
+    let mut chars = name
+        .chars()
+        .map(|letter| if is_invisible(letter) { char::REPLACEMENT_CHARACTER } else { letter });
 
     let mut short: String = chars.by_ref().take(NAME_CHARS_MAX).collect();
     short.extend(chars.next().map(|_| '…'));

@@ -70,7 +70,8 @@ impl SslPrincipalMapper {
     pub(super) fn parse(mut text: &str) -> Result<SslPrincipalMapper, SettingsError> {
         let mut mapper = SslPrincipalMapper { rules: Vec::new(), has_default: false };
         for number in 1.. {
-            text = text.trim_start_matches(|it: char| it == ',' || it.is_ascii_whitespace());
+            text = text
+                .trim_start_matches(|letter: char| letter == ',' || letter.is_ascii_whitespace());
             if text.is_empty() {
                 break;
             }
@@ -186,7 +187,7 @@ impl Rule {
                 match *part {
                     ReplacementPart::Letter(letter) => name.push(letter),
                     ReplacementPart::Group(index) => {
-                        name.extend(groups.get_group(index).map(|it| &subject[it]))
+                        name.extend(groups.get_group(index).map(|span| &subject[span]))
                     }
                 }
             }

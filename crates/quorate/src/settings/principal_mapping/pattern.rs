@@ -207,7 +207,7 @@ impl Translator<'_> {
     }
 
     fn read_class_literal(&mut self) -> Result<char, RuleError> {
-        if ["[", "]", "&&"].iter().any(|it| self.letters.as_str().starts_with(it)) {
+        if ["[", "]", "&&"].iter().any(|token| self.letters.as_str().starts_with(token)) {
             return Err(RuleError::Unsupported("an unescaped [, ] or && in a character class"));
         }
         self.read_literal()

@@ -54,7 +54,8 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
         self.sim.run_for(self.session)?;
 
         // All workers meet the second rule, which must then change nothing.
-        let rules = [POOLS[0].to_owned(), POOLS.join("|")].map(|it| format!("{POOL_LABEL}={it}"));
+        let rules =
+            [POOLS[0].to_owned(), POOLS.join("|")].map(|pool| format!("{POOL_LABEL}={pool}"));
         for (name, rule) in ["one-pool", "all-pools"].into_iter().zip(rules) {
             let config = self.plan.has_rules.then_some((LabelPlacer::POOL_CONFIG, rule.as_str()));
             self.sim.required_topics.insert(name, create_request(name, SHARDS_PER_TOPIC, config));
@@ -214,7 +215,7 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
         // What the old controller has learned about the workers is lost.
         for index in 0..self.workers.len() {
             let attempts = self.attempts(self.workers[index].machine);
-            self.workers[index].attempts_before.iter_mut().for_each(|it| *it = attempts);
+            self.workers[index].attempts_before.iter_mut().for_each(|count| *count = attempts);
         }
         Ok(())
     }

@@ -25,7 +25,7 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
     pub(super) fn check_health(&mut self) -> CheckResult {
         let limit = self.session + REPORT_DELAY_MAX;
         let asked_at = self.sim.nodes.now;
-        if self.meter.shards.values().all(|it| asked_at.since(it.last_open) <= limit) {
+        if self.meter.shards.values().all(|history| asked_at.since(history.last_open) <= limit) {
             return Ok(());
         }
         let image_before = self.sim.image().clone();
@@ -36,15 +36,15 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
         let image = self.sim.image().clone();
         for shard in all_shards(&image) {
             let history = self.meter.shards.get(&shard.id);
-            let time = history.map_or(Duration::ZERO, |it| asked_at.since(it.last_open));
+            let time = history.map_or(Duration::ZERO, |history| asked_at.since(history.last_open));
             if time <= limit {
                 continue;
             }
 
             // A shard on a read-only storage can open and be released between two samples, and the
             // report of that takes time.
-            let has_just_opened =
-                history.is_some_and(|it| asked_at.since(it.last_closed_in_log) < self.session);
+            let has_just_opened = history
+                .is_some_and(|history| asked_at.since(history.last_closed_in_log) < self.session);
             if shard.phase.serving_owner().is_some() && has_just_opened {
                 continue;
             }
@@ -56,8 +56,11 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
 
             let state = format!("{shard} has not been open for {time:.1?}");
             let Some(problem) = problems.iter().find(|problem| names(problem, &shard)) else {
-                if !problems.iter().any(|it| it.partitions.count > it.partitions.examples.len()) {
-                    let kinds = Vec::from_iter(problems.iter().map(|it| it.kind.name()));
+                if !problems
+                    .iter()
+                    .any(|problem| problem.partitions.count > problem.partitions.examples.len())
+                {
+                    let kinds = Vec::from_iter(problems.iter().map(|problem| problem.kind.name()));
                     let detail = format!("{state}, and health reports only {kinds:?}");
                     self.fail("health names a shard that is not served", detail);
                 }
@@ -105,19 +108,20 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
         };
         let machine = self.workers[index].machine;
         let id = self.sim.workers[&machine].id;
-        let may_stop = self.request_health(Some(id))?.is_some_and(|it| it.is_empty());
+        let may_stop = self.request_health(Some(id))?.is_some_and(|problems| problems.is_empty());
 
         let image = self.sim.image().clone();
         let mut waiting = all_shards(&image);
         waiting.retain(|shard| {
             let history = self.meter.shards.get(&shard.id);
-            let is_served = history.is_some_and(|it| it.last_sample.is_served);
+            let is_served = history.is_some_and(|history| history.last_sample.is_served);
             may_stop && is_served && shard.phase.owner() == Some(id)
         });
 
         // Nobody can know that a worker is broken before it has been tried.
         waiting.retain(|shard| {
-            let mut others = self.allowed_workers(shard.topic).filter(|it| it.machine != machine);
+            let mut others =
+                self.allowed_workers(shard.topic).filter(|worker| worker.machine != machine);
             others.all(|worker| worker.is_core() || self.has_been_tried(worker))
         });
 
@@ -134,9 +138,9 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
                 continue;
             }
 
-            let last_sample = |id| self.meter.shards.get(&id).map(|it| it.last_sample);
-            waiting.retain(|shard| last_sample(shard.id).is_some_and(|it| !it.is_served));
-            if self.meter.shards.values().all(|it| it.last_sample.is_served) {
+            let last_sample = |id| self.meter.shards.get(&id).map(|history| history.last_sample);
+            waiting.retain(|shard| last_sample(shard.id).is_some_and(|sample| !sample.is_served));
+            if self.meter.shards.values().all(|history| history.last_sample.is_served) {
                 break;
             }
         }
@@ -161,7 +165,8 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
             let machine = self.workers[*index].machine;
             let id = self.sim.workers[&machine].id;
             shards.iter().filter(|shard| shard.phase.owner() == Some(id)).any(|shard| {
-                self.allowed_workers(shard.topic).all(|it| it.machine == machine || !it.is_core())
+                self.allowed_workers(shard.topic)
+                    .all(|worker| worker.machine == machine || !worker.is_core())
             })
         };
         indexes.iter().copied().find(is_needed).or(indexes.first().copied())
@@ -193,9 +198,9 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
         let is_sent = self.sim.nodes.begin_call(request)?;
         while is_sent && self.sim.nodes.now < until {
             if let Some(Response::DescribeQuorum(response)) = self.sim.nodes.finish_call()? {
-                let report = HealthReport::from_response(&response).map(|it| it.metadata);
-                let report = report.filter(|it| without.is_none() || it.is_current);
-                return Ok(report.map(|it| it.problems.iter().map(Problem::from).collect()));
+                let report = HealthReport::from_response(&response).map(|report| report.metadata);
+                let report = report.filter(|report| without.is_none() || report.is_current);
+                return Ok(report.map(|report| report.problems.iter().map(Problem::from).collect()));
             }
             self.take_sample()?;
         }
@@ -205,5 +210,5 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
 
 fn names(problem: &Problem, shard: &Shard<'_>) -> bool {
     let mut examples = problem.partitions.examples.iter();
-    examples.any(|it| *it.topic == *shard.topic && it.index == shard.id.index)
+    examples.any(|example| *example.topic == *shard.topic && example.index == shard.id.index)
 }

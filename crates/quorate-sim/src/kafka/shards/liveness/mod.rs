@@ -234,7 +234,7 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
 
                 // Each loss of a healthy worker may interrupt a shard anew.
                 if now.since(since.max(self.last_loss)) > gap_max {
-                    let failure = image.shard_failure(shard.id).map(|it| it.to_string());
+                    let failure = image.shard_failure(shard.id).map(|failure| failure.to_string());
                     let gap = now.since(since);
                     let detail = format!("{shard} after {gap:.1?}, with the failure {failure:?}");
                     self.fail("a shard that a healthy worker may own is served", detail);
@@ -266,7 +266,7 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
         for worker in &mut self.workers {
             if !worker.is_gone && matches!(worker.planned.fault, Some(LastingFault::SlowLink(_))) {
                 let id = self.sim.workers[&worker.machine].id;
-                let is_fenced = image.broker(id).is_some_and(|it| it.fenced);
+                let is_fenced = image.broker(id).is_some_and(|broker| broker.fenced);
                 self.lost_session_count += u32::from(is_fenced && !worker.is_fenced);
                 worker.is_fenced = is_fenced;
             }
@@ -275,9 +275,11 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
 
     fn sample(&self, shard: &Shard<'_>, is_required: bool) -> Sample {
         let owner = shard.phase.serving_owner();
-        let machine = owner
-            .and_then(|it| self.sim.invariants.lock().serving_machine(shard.id, it, shard.epoch));
-        let fault = machine.and_then(|it| self.sim.faults.lock().by_machine.get(&it).copied());
+        let machine = owner.and_then(|owner| {
+            self.sim.invariants.lock().serving_machine(shard.id, owner, shard.epoch)
+        });
+        let fault =
+            machine.and_then(|machine| self.sim.faults.lock().by_machine.get(&machine).copied());
         Sample {
             is_open_in_log: owner.is_some(),
             is_open: machine.is_some(),
@@ -319,7 +321,7 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
 
         // A worker finds the concurrency that its disk allows only by exceeding it.
         let shard_count = self.meter.shards.len() as u32;
-        let disk_time = self.plan.disk_time.map_or(Duration::ZERO, |it| it * shard_count * 3);
+        let disk_time = self.plan.disk_time.map_or(Duration::ZERO, |time| time * shard_count * 3);
 
         self.attempt_time_max() * (faulty_count as u32 + 2) + disk_time
     }
@@ -390,7 +392,9 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
         let image = self.sim.image();
         let shards = all_shards(image);
         let core = self.workers.iter().filter(|worker| worker.is_core() && !worker.is_gone);
-        let ids = Vec::from_iter(core.map(|it| (it.machine, self.sim.workers[&it.machine].id)));
+        let ids = Vec::from_iter(
+            core.map(|worker| (worker.machine, self.sim.workers[&worker.machine].id)),
+        );
 
         let owned_by = |id| shards.iter().filter(move |shard| shard.phase.owner() == Some(id));
         for &(machine, empty) in &ids {

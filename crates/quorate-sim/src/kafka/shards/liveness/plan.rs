@@ -139,8 +139,10 @@ impl Plan {
     /// the shard kills after its `open`, and they keep arriving if a storage fails them or a second
     /// such shard kills their workers.
     pub(super) fn poison_deaths_max(&self) -> u32 {
-        let has_storage_fault =
-            self.workers.iter().any(|it| matches!(it.fault, Some(LastingFault::Storage(_))));
+        let has_storage_fault = self
+            .workers
+            .iter()
+            .any(|worker| matches!(worker.fault, Some(LastingFault::Storage(_))));
         let kills_late = self.poison.is_some_and(|poison| poison.delay.is_some());
         let has_several = self.poison.is_some_and(|poison| poison.shard_count > 1);
 
@@ -169,7 +171,7 @@ impl Plan {
     }
 
     pub(super) fn has_crash_loop(&self) -> bool {
-        self.workers.iter().any(|it| matches!(it.fault, Some(LastingFault::CrashLoop(_))))
+        self.workers.iter().any(|worker| matches!(worker.fault, Some(LastingFault::CrashLoop(_))))
     }
 }
 

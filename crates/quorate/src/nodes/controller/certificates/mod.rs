@@ -248,7 +248,7 @@ impl TlsConfigs {
     fn keep_static_settings(&mut self, in_use: &TlsConfigs) {
         self.host.clone_from(&in_use.host);
         for (name, tls) in &mut self.listeners {
-            if let Some((_, old)) = in_use.listeners.iter().find(|(it, _)| it == name) {
+            if let Some((_, old)) = in_use.listeners.iter().find(|(other, _)| other == name) {
                 *tls = tls.clone().with_principal_mapping_of(old);
             }
         }
@@ -266,14 +266,14 @@ impl TlsConfigs {
         // Every check precedes the first reload, so that an error leaves all certificates
         // unchanged.
         let mut replacements = Vec::new();
-        let is_new = |name: &String| !self.listeners.iter().any(|(it, _)| it == name);
+        let is_new = |name: &String| !self.listeners.iter().any(|(other, _)| other == name);
         if let Some((name, _)) = new.listeners.iter().find(|(name, _)| is_new(name)) {
             return Err(CertificateError::new(format!(
                 "listener {name} now uses TLS, which requires a restart"
             )));
         }
         for (name, tls) in &self.listeners {
-            let found = new.listeners.iter().find(|(it, _)| it == name);
+            let found = new.listeners.iter().find(|(other, _)| other == name);
             let (_, new_tls) = found.ok_or_else(|| {
                 CertificateError::new(format!(
                     "listener {name} no longer uses TLS, which requires a restart"
@@ -305,7 +305,9 @@ fn check_validity(
     in_use: &[LoadedCertificate],
     now: WallTime,
 ) -> Result<(), CertificateError> {
-    for it in new.iter().filter(|it| it.store == CertificateStore::Key && !in_use.contains(it)) {
+    for it in new.iter().filter(|certificate| {
+        certificate.store == CertificateStore::Key && !in_use.contains(certificate)
+    }) {
         if now > it.expires {
             return Err(CertificateError::new(format!(
                 "the certificate {} with serial {} has expired",
@@ -330,8 +332,13 @@ fn check_names(
     in_use: &[LoadedCertificate],
     source: &dyn StoreSource,
 ) -> Result<(), CertificateError> {
-    for old in in_use.iter().filter(|it| it.is_leaf && it.listener.is_some()) {
-        if let Some(new) = new.iter().find(|it| it.is_leaf && it.listener == old.listener) {
+    for old in
+        in_use.iter().filter(|certificate| certificate.is_leaf && certificate.listener.is_some())
+    {
+        if let Some(new) = new
+            .iter()
+            .find(|certificate| certificate.is_leaf && certificate.listener == old.listener)
+        {
             source.check_change(old, new)?;
         }
     }
@@ -358,8 +365,10 @@ fn check_handshake(new: &TlsConfigs, in_use: &TlsConfigs) -> Result<(), Certific
 }
 
 fn describe_own_certificates(certificates: &[LoadedCertificate]) -> String {
-    let own = certificates.iter().filter(|it| it.store == CertificateStore::Key);
-    let mut own: Vec<_> = own.map(|it| format!("{} (serial {})", it.subject, it.serial)).collect();
+    let own = certificates.iter().filter(|certificate| certificate.store == CertificateStore::Key);
+    let mut own: Vec<_> = own
+        .map(|certificate| format!("{} (serial {})", certificate.subject, certificate.serial))
+        .collect();
     own.sort();
     own.dedup();
     own.join(", ")

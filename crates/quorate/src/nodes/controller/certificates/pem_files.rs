@@ -32,8 +32,13 @@ impl ControllerSpec {
         key: impl Into<PathBuf>,
         authority: impl Into<PathBuf>,
     ) -> Result<ControllerSpec, CertificateError> {
-        let listeners = self.listeners.iter().map(|it| it.endpoint.name.clone()).collect();
-        let host = self.listeners.first().map(|it| it.endpoint.host.clone()).unwrap_or_default();
+        let listeners =
+            self.listeners.iter().map(|listener| listener.endpoint.name.clone()).collect();
+        let host = self
+            .listeners
+            .first()
+            .map(|listener| listener.endpoint.host.clone())
+            .unwrap_or_default();
         let files =
             Arc::new(PemFiles { key: key.into(), authority: authority.into(), listeners, host });
         let watcher = StoreWatcher::load(files.clone())?;
@@ -100,7 +105,8 @@ impl StoreSource for PemFiles {
         old: &LoadedCertificate,
         new: &LoadedCertificate,
     ) -> Result<(), CertificateError> {
-        let has_names = old.alternative_names.iter().all(|it| new.alternative_names.contains(it));
+        let has_names =
+            old.alternative_names.iter().all(|name| new.alternative_names.contains(name));
         if new.subject != old.subject || !has_names {
             let problem =
                 "the new certificate has another subject or lacks a name, which requires a restart";
