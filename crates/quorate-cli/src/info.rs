@@ -58,8 +58,8 @@ impl Info {
         // Certificates, keys and credentials are checked when the controller starts.
         match SecuritySettings::new(&settings, &controller) {
             Ok(security) => {
-                let failures =
-                    Vec::from_iter(security.certificate_problems.iter().map(ToString::to_string));
+                let failures: Vec<_> =
+                    security.certificate_problems.iter().map(ToString::to_string).collect();
                 let others = security.warnings.iter().filter(|warning| !failures.contains(warning));
                 others.for_each(output::print_error);
                 problems.extend(failures);

@@ -485,7 +485,7 @@ fn merge_partition(plan: &RecoveryPlan, own: &Partition, replaced: &Partition) -
 
 impl MergedPartition {
     fn write_to(&self, record: &mut PartitionRecord) {
-        let ids = |replicas: &[NodeId]| Vec::from_iter(replicas.iter().map(|id| id.0));
+        let ids = |replicas: &[NodeId]| replicas.iter().map(|id| id.0).collect::<Vec<_>>();
         record.isr = ids(&self.isr);
         record.eligible_leader_replicas = Some(ids(&self.elr)).filter(|elr| !elr.is_empty());
         record.leader = NodeId::to_wire(self.leader);

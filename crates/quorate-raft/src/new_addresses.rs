@@ -232,7 +232,7 @@ impl<P> Raft<P> {
             return;
         }
 
-        for id in Vec::from_iter(self.new_addresses.checks.keys().copied()) {
+        for id in self.new_addresses.checks.keys().copied().collect::<Vec<_>>() {
             let check = &self.new_addresses.checks[&id];
             if !self.is_check_needed(id, check) {
                 self.new_addresses.checks.remove(&id);
@@ -268,7 +268,7 @@ impl<P> Raft<P> {
             return;
         }
 
-        for id in Vec::from_iter(self.new_addresses.checks.keys().copied()) {
+        for id in self.new_addresses.checks.keys().copied().collect::<Vec<_>>() {
             if !self.is_peer_ready(Peer::NewAddress(id)) {
                 continue;
             }

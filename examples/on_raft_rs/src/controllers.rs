@@ -56,7 +56,7 @@ impl Controllers {
     pub fn fetch(&self, loader: &mut Loader) -> anyhow::Result<()> {
         let Some(leader) = self.leader().map(|id| &self.nodes[&id]) else { return Ok(()) };
         let batches = leader.committed.iter().filter(|batch| batch.base >= loader.end());
-        loader.apply_committed(&Vec::from_iter(batches.cloned()))?;
+        loader.apply_committed(&batches.cloned().collect::<Vec<_>>())?;
         loader.update_leader_high_watermark(leader.high_watermark);
         Ok(())
     }

@@ -211,9 +211,9 @@ impl Forwarder {
             .brokers()
             .filter(|broker| !broker.fenced)
             .filter_map(|broker| image.worker(broker.id));
-        let urls = Vec::from_iter(
-            workers.map(|worker| format!("http://{}/stored-tenants/{tenant}", worker.address)),
-        );
+        let urls: Vec<_> = workers
+            .map(|worker| format!("http://{}/stored-tenants/{tenant}", worker.address))
+            .collect();
         for url in urls {
             let Ok(response) = timeout_at(deadline, self.client.get(url).send()).await else {
                 break;

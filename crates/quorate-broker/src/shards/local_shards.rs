@@ -180,7 +180,8 @@ impl LocalShards {
         id: RequestNumber,
         request: &mut BrokerHeartbeatRequest,
     ) {
-        let reports = Vec::from_iter(self.reports.iter().take(ShardReports::MAX_REPORTS).cloned());
+        let reports: Vec<_> =
+            self.reports.iter().take(ShardReports::MAX_REPORTS).cloned().collect();
         let had_lease = self.lease.is_valid();
         self.heartbeat = Some(SentHeartbeat {
             id,
@@ -222,7 +223,7 @@ impl LocalShards {
             return;
         }
 
-        for report in Vec::from_iter(self.reports.drain(..sent.report_count)) {
+        for report in self.reports.drain(..sent.report_count).collect::<Vec<_>>() {
             self.on_acknowledged(&report);
         }
         self.has_new_reports = !self.reports.is_empty();
@@ -326,7 +327,7 @@ impl LocalShards {
     /// Closes all shards without waiting for the controller.
     pub(crate) fn stop(&mut self) {
         self.is_stopped = true;
-        for id in Vec::from_iter(self.shards.keys().copied()) {
+        for id in self.shards.keys().copied().collect::<Vec<_>>() {
             self.shards.entry(id).and_modify(LocalShard::stop);
             self.schedule(id);
         }
@@ -494,7 +495,7 @@ impl LocalShards {
     /// second chance with fewer calls at a time, because it flushes.
     fn give_up_waiting_calls(&mut self, fruitless_rounds: u32) {
         let waiting = self.other_calls.waiting.iter().chain(&self.retries.waiting);
-        for id in Vec::from_iter(waiting.copied()) {
+        for id in waiting.copied().collect::<Vec<_>>() {
             let Some(shard) = self.shards.get_mut(&id) else {
                 continue;
             };

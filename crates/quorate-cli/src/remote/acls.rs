@@ -238,6 +238,6 @@ fn parse_operation(text: &str) -> Result<AclOperation, String> {
 
     let found = all.clone().find(|known| normalize(acl_operation_name(*known)) == normalize(text));
     found.ok_or_else(|| {
-        format!("expected one of {}", Vec::from_iter(all.map(acl_operation_name)).join(", "))
+        format!("expected one of {}", all.map(acl_operation_name).collect::<Vec<_>>().join(", "))
     })
 }

@@ -57,7 +57,7 @@ impl Table {
             size.bytes += key.key.len() + value.bytes.len();
         }
         if self.json {
-            return output::print_json(&Vec::from_iter(sizes.values()));
+            return output::print_json(&sizes.values().collect::<Vec<_>>());
         }
 
         let mut rows = vec![["Table", "Entries", "Bytes"].map(str::to_owned).to_vec()];

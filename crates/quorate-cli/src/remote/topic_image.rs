@@ -17,7 +17,7 @@ pub fn describe_replicas(
     image: &MetadataImage,
     topic: Topic<'_>,
 ) -> DescribeTopicPartitionsResponseTopic {
-    let ids = |nodes: &[NodeId]| Vec::from_iter(nodes.iter().map(|node| node.0));
+    let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
     let partitions = topic.partitions().map(|(index, partition)| {
         let is_online = |id: NodeId| {
             let directory = partition.directory(id).unwrap_or(DirectoryId::UNASSIGNED);

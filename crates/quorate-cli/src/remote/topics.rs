@@ -192,7 +192,7 @@ impl DescribeTopics {
         let is_success = topics.iter().all(known);
         let shown: Vec<_> = topics.into_iter().filter(known).collect();
         if self.json {
-            output::print_json(&Vec::from_iter(shown.iter().map(topic_json)));
+            output::print_json(&shown.iter().map(topic_json).collect::<Vec<_>>());
         } else {
             for topic in &shown {
                 output::print_text(topic_text(topic));
@@ -384,11 +384,13 @@ impl CreateTopics {
     fn run(&self) -> anyhow::Result<bool> {
         let single_owner = self.single_owner.then(|| (SINGLE_OWNER_CONFIG.into(), "true".into()));
         let settings = self.config.iter().cloned().chain(single_owner);
-        let configs = Vec::from_iter(settings.map(|(name, value)| CreatableTopicConfig {
-            name,
-            value: Some(value),
-            ..Default::default()
-        }));
+        let configs: Vec<_> = settings
+            .map(|(name, value)| CreatableTopicConfig {
+                name,
+                value: Some(value),
+                ..Default::default()
+            })
+            .collect();
 
         let topics = self.topics.iter().map(|name| CreatableTopic {
             name: name.clone(),

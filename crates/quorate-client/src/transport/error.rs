@@ -151,7 +151,7 @@ pub enum ClientError {
          leadership, so it is not sent again; the request may have taken effect; look for a slow manager, \
          placer or policy in the logs of those controllers",
         .leaders.len(),
-        Vec::from_iter(.leaders.iter().map(Address::to_string)).join(", ")
+        .leaders.iter().map(Address::to_string).collect::<Vec<_>>().join(", ")
     )]
     OutcomeUnknown {
         /// The API.
@@ -190,9 +190,12 @@ fn unsupported_api_hint(api: ApiKey) -> &'static str {
 
 fn clusters_text(clusters: &BTreeMap<String, Vec<Address>>) -> String {
     let describe = |(id, servers): (&String, &Vec<Address>)| {
-        format!("{id:?} at {}", Vec::from_iter(servers.iter().map(Address::to_string)).join(","))
+        format!(
+            "{id:?} at {}",
+            servers.iter().map(Address::to_string).collect::<Vec<_>>().join(",")
+        )
     };
-    Vec::from_iter(clusters.iter().map(describe)).join(" and ")
+    clusters.iter().map(describe).collect::<Vec<_>>().join(" and ")
 }
 
 impl ClientError {

@@ -375,7 +375,7 @@ fn start_moves(
         }
     }
 
-    let started = Vec::from_iter(progress.started.iter().map(|at| plan.moves[*at]));
+    let started: Vec<_> = progress.started.iter().map(|at| plan.moves[*at]).collect();
     let event = BalancerEvent::for_moves(proposal.state(), &started);
 
     let state = &mut proposal.soft_state_mut().balancer;

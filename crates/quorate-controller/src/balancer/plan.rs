@@ -110,17 +110,27 @@ impl PlanJob {
             true => !image.is_being_deleted(topic.id()),
             false => conditions.has_partitions,
         });
-        let topics = Vec::from_iter(topics.map(|topic| {
-            (
-                topic,
-                describe_topic(image, topic.name(), &self.plugins, self.node, &self.static_configs),
-            )
-        }));
+        let topics: Vec<_> = topics
+            .map(|topic| {
+                (
+                    topic,
+                    describe_topic(
+                        image,
+                        topic.name(),
+                        &self.plugins,
+                        self.node,
+                        &self.static_configs,
+                    ),
+                )
+            })
+            .collect();
 
-        let brokers = Vec::from_iter(image.brokers().map(|broker| self.input.broker_view(broker)));
-        let mut topics = Vec::from_iter(
-            topics.iter().map(|(topic, describer)| self.input.topic_view(*topic, describer)),
-        );
+        let brokers: Vec<_> =
+            image.brokers().map(|broker| self.input.broker_view(broker)).collect();
+        let mut topics: Vec<_> = topics
+            .iter()
+            .map(|(topic, describer)| self.input.topic_view(*topic, describer))
+            .collect();
 
         let draining =
             brokers.iter().filter(|view| view.state.is_leaving()).map(|view| view.broker.id);

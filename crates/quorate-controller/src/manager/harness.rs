@@ -174,7 +174,7 @@ impl<M: Manager> ManagerHarness<M> {
             let end = self.log_end();
             let workers =
                 self.image().brokers().filter(|broker| broker.worker.is_some() && !broker.fenced);
-            for id in Vec::from_iter(workers.map(|worker| worker.id)) {
+            for id in workers.map(|worker| worker.id).collect::<Vec<_>>() {
                 let reports = due_reports(self.image(), id);
                 self.send_heartbeat(id, false, reports);
             }

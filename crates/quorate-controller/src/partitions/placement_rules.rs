@@ -78,7 +78,7 @@ pub(crate) fn check_rules_of_new_partitions<C: ControllerContext>(
 
     for (index, partition) in (start..).zip(partitions) {
         let violations =
-            rules.check(&Vec::from_iter(partition.replicas.iter().copied().map(NodeId)));
+            rules.check(&partition.replicas.iter().copied().map(NodeId).collect::<Vec<_>>());
         if violations.count > 0 {
             let message = format!(
                 "The manual partition assignment for partition {index} violates a placement rule: {}",

@@ -101,7 +101,7 @@ pub(super) fn explain_forced_wait(recovery: UncleanRecovery<'_>) -> Option<Strin
 }
 
 fn name_brokers(nodes: &[NodeId], conjunction: &str) -> String {
-    let names = Vec::from_iter(nodes.iter().map(|node| format!("broker {node}")));
+    let names: Vec<_> = nodes.iter().map(|node| format!("broker {node}")).collect();
     names.join(&format!(" {conjunction} "))
 }
 
@@ -113,7 +113,7 @@ fn describe_replicas(recovery: UncleanRecovery<'_>) -> String {
         None if recovery.is_available(node) => format!("{node} may have data"),
         None => format!("{node} is in an offline directory"),
     };
-    format!("replica {}", Vec::from_iter(recovery.replicas().map(describe)).join(", "))
+    format!("replica {}", recovery.replicas().map(describe).collect::<Vec<_>>().join(", "))
 }
 
 fn describe_inactive_replica(recovery: UncleanRecovery<'_>, node: NodeId) -> String {

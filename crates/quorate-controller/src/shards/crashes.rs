@@ -231,6 +231,6 @@ pub(super) fn revoke_crash<C: ControllerContext>(proposal: &mut Proposal<'_, C>,
             failure.is_reported || failure.worker.is_some_and(|(last, _)| last == worker)
         })
     };
-    let revoked = Vec::from_iter(crash.shards().filter(is_last_crash));
+    let revoked: Vec<_> = crash.shards().filter(is_last_crash).collect();
     proposal.managers_mut().shards.revoked_crashes.extend(revoked);
 }

@@ -91,7 +91,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         };
 
         // The placer knows no limits. The periodic task offers the surplus to the other workers.
-        let mut owners = Vec::from_iter(placed.iter().map(|owner| owner.first().copied()));
+        let mut owners: Vec<_> = placed.iter().map(|owner| owner.first().copied()).collect();
         let mut rooms = BTreeMap::new();
         let now = proposal.now();
         for owner in &mut owners {

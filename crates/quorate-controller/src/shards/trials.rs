@@ -96,7 +96,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             let shards = shards.map(|(index, shard)| {
                 (PartitionId::new(topic.id(), index), ShardPhase::of(&shard))
             });
-            let mut samples = Vec::from_iter(shards.take(TRIAL_SAMPLES.min(count)));
+            let mut samples: Vec<_> = shards.take(TRIAL_SAMPLES.min(count)).collect();
 
             // Prefer shards with load, because an idle shard would stay open on read-only storage.
             samples.sort_by_key(|(id, _)| {

@@ -102,7 +102,7 @@ impl WorkerReachability {
 
         let lasting =
             self.searches.iter().filter(|(_, (first, last))| last.since(*first) >= EVIDENCE_TIME);
-        let worker_ids = Vec::from_iter(lasting.map(|(id, _)| id.0));
+        let worker_ids: Vec<_> = lasting.map(|(id, _)| id.0).collect();
         (!worker_ids.is_empty()).then(|| SearchingWorkers { worker_ids, ..Default::default() })
     }
 

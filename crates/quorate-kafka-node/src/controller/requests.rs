@@ -424,7 +424,8 @@ impl ControllerNode {
         self.clients.audits.on_leader_changed(&mut self.events);
 
         let responses = self.replica.engine.pending_responses();
-        for (id, response) in Vec::from_iter(responses.map(|(id, response)| (id, response.clone())))
+        for (id, response) in
+            responses.map(|(id, response)| (id, response.clone())).collect::<Vec<_>>()
         {
             self.audit_uncommitted_response(id, response);
         }

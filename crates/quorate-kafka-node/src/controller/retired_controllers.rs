@@ -82,8 +82,8 @@ impl RetiredControllers {
         }
 
         let registered = view.image.controllers().map(|controller| controller.id);
-        let mut ids =
-            Vec::from_iter(registered.filter(|id| !quorum.raft().voters().contains_id(*id)));
+        let mut ids: Vec<_> =
+            registered.filter(|id| !quorum.raft().voters().contains_id(*id)).collect();
         if ids.is_empty() {
             return ids;
         }

@@ -109,7 +109,7 @@ pub(crate) fn lookup_problem(
     } else {
         format!("Controller {node} cannot look up all voters")
     };
-    let details = Vec::from_iter(hosts.iter().map(|(host, problem)| problem.describe(host)));
+    let details: Vec<_> = hosts.iter().map(|(host, problem)| problem.describe(host)).collect();
     Some(Problem {
         detail: Some(details.join("; ")),
         ..Problem::new(ProblemKind::DnsLookup, Some(node), summary)

@@ -63,6 +63,6 @@ fn note(
 
 fn list(items: impl ExactSizeIterator<Item = String>, separator: &str) -> String {
     let others = items.len().saturating_sub(NAMED_MAX);
-    let named = Vec::from_iter(items.take(NAMED_MAX)).join(separator);
+    let named = items.take(NAMED_MAX).collect::<Vec<_>>().join(separator);
     if others == 0 { named } else { format!("{named} and {others} more") }
 }

@@ -149,7 +149,7 @@ impl PeerClient {
         let is_other =
             |id: &NodeId| *id != local.config.raft.local.id && Some(*id) != local.raft.leader();
         let followers = local.raft.voters().ids().filter(is_other);
-        for address in Vec::from_iter(followers.filter_map(|id| local.voter_address(id))) {
+        for address in followers.filter_map(|id| local.voter_address(id)).collect::<Vec<_>>() {
             let id = self.next_check_id();
             let ping = request_to_wire(&local.config, &rpc::Request::ApiVersions);
             self.pool.send_request(now, &address, id.0, ping, local.config.raft.request_timeout);

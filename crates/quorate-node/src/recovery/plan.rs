@@ -144,7 +144,7 @@ impl RecoveryPlan {
             // may be an earlier recovery.
             for point in &mut earlier_points {
                 let is_before = |log: &&RangeInclusive<_>| *log.end() < point.start;
-                let logs = Vec::from_iter(replaced_logs.iter().filter(is_before).cloned());
+                let logs: Vec<_> = replaced_logs.iter().filter(is_before).cloned().collect();
                 point.replaced_logs.extend(logs);
             }
         }

@@ -96,7 +96,7 @@ impl<'a> Shards<'a> {
     fn new(view: &'a ClusterView<'a>) -> Shards<'a> {
         let is_active =
             |worker: &&BrokerView| worker.is_worker && worker.state == BrokerAvailability::Active;
-        let mut active = Vec::from_iter(view.brokers.iter().filter(is_active));
+        let mut active: Vec<_> = view.brokers.iter().filter(is_active).collect();
         active.sort_by_key(|worker| worker.broker.id);
         let mut this = Shards {
             view,

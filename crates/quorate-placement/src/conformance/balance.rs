@@ -109,7 +109,7 @@ impl RoleCounts {
                 let index = |replica: &&UsableBroker| {
                     call.brokers.partition_point(|broker| broker.id < replica.id)
                 };
-                counts.add(&Vec::from_iter(replicas.iter().map(index)));
+                counts.add(&replicas.iter().map(index).collect::<Vec<_>>());
             }
             ControlFlow::Continue(())
         });
@@ -166,7 +166,7 @@ impl<'a> Distribution<'a> {
 
     fn find_imbalance(&self, property: PlacerProperty, pool: &[usize]) -> Option<String> {
         let weights = self.weights(pool);
-        let held = Vec::from_iter(pool.iter().map(|at| self.placed.replicas[*at] as f64));
+        let held: Vec<_> = pool.iter().map(|at| self.placed.replicas[*at] as f64).collect();
         let shares = divide_by_weight(held.iter().sum(), &weights, self.partition_count as f64);
 
         // A partition can have only one replica on a heavy broker, so independent draws give light
@@ -175,7 +175,7 @@ impl<'a> Distribution<'a> {
             let drawn = divide_by_draws(held.iter().sum(), &weights, self.partition_count as f64);
             let nearest =
                 |at: usize| held[at].clamp(shares[at].min(drawn[at]), shares[at].max(drawn[at]));
-            let shares = Vec::from_iter((0..pool.len()).map(nearest));
+            let shares: Vec<_> = (0..pool.len()).map(nearest).collect();
             self.find_outlier(pool, "has", &self.placed.replicas, &shares, 1.0)
         };
 
@@ -291,7 +291,7 @@ impl<'a> Distribution<'a> {
             }
         } else {
             let members = |rack: &Vec<usize>| {
-                let mut members = Vec::from_iter(rack.iter().map(|at| traits(*at)));
+                let mut members: Vec<_> = rack.iter().map(|at| traits(*at)).collect();
                 members.sort();
                 members
             };
@@ -325,8 +325,8 @@ impl<'a> Distribution<'a> {
         run_length: f64,
     ) -> Option<String> {
         let weight = |at: usize| f64::from((self.suite.leader_weight)(&self.brokers[at]));
-        let weights =
-            Vec::from_iter(pool.iter().zip(amounts).map(|(at, amount)| amount * weight(*at)));
+        let weights: Vec<_> =
+            pool.iter().zip(amounts).map(|(at, amount)| amount * weight(*at)).collect();
 
         // The pool cannot be blamed for its total, even if none of its brokers should lead.
         if weights.iter().all(|weight| *weight == 0.0) {
@@ -407,7 +407,7 @@ impl<'a> Distribution<'a> {
         for candidates in group_by(pool.iter().copied().filter(|at| *at != leader), relation) {
             let total: usize = candidates.iter().map(|at| counts[*at]).sum();
             let weight = |at: &usize| if checks_order { followers[*at] as f64 } else { 1.0 };
-            let weights = Vec::from_iter(candidates.iter().map(weight));
+            let weights: Vec<_> = candidates.iter().map(weight).collect();
             let shares = divide_by_weight(total as f64, &weights, f64::INFINITY);
 
             // In a large cluster the shares are so small that only an excess is improbable.

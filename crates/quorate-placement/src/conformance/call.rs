@@ -139,7 +139,7 @@ impl PlacerCall<'_> {
         let by_id = LazyCell::new(|| {
             BTreeMap::from_iter(self.brokers.iter().map(|broker| (broker.id, broker)))
         });
-        let to_brokers = |ids: &Vec<NodeId>| Vec::from_iter(ids.iter().map(|id| by_id[id]));
+        let to_brokers = |ids: &Vec<NodeId>| ids.iter().map(|id| by_id[id]).collect::<Vec<_>>();
         let mut partitions = placed.iter().map(to_brokers);
 
         match property {
@@ -149,7 +149,7 @@ impl PlacerCall<'_> {
                 // an earlier one, and need none.
                 let mut checked = BTreeSet::new();
                 partitions.try_for_each(|replicas| {
-                    let ids = || Vec::from_iter(replicas.iter().map(|broker| broker.id));
+                    let ids = || replicas.iter().map(|broker| broker.id).collect::<Vec<_>>();
                     if may_violate(property, &replicas) && checked.insert(ids()) {
                         self.check_choice(property, &replicas)?;
                     }

@@ -303,7 +303,7 @@ impl PlacerSuite {
             by_id.insert(broker.id, self.with_random_labels(rng, broker));
         }
 
-        let mut brokers = Vec::from_iter(by_id.into_values());
+        let mut brokers: Vec<_> = by_id.into_values().collect();
         rng.shuffle(&mut brokers);
         brokers
     }

@@ -196,7 +196,7 @@ fn measure(
         Ok((broker_shares(runner.suite, &distribution), distribution.racks()))
     })?;
 
-    let single_brokers = Vec::from_iter((0..brokers.len()).map(|at| vec![at]));
+    let single_brokers: Vec<_> = (0..brokers.len()).map(|at| vec![at]).collect();
     let worst_outage = |failures: &[Vec<usize>]| {
         let outages =
             failures.iter().filter_map(|failed| find_offline(brokers, &partitions, failed));
@@ -251,8 +251,8 @@ fn broker_shares(suite: &PlacerSuite, distribution: &Distribution<'_>) -> Vec<Br
     }
 
     // The cluster has at least this many partitions.
-    let old_leaders = Vec::from_iter(brokers.iter().map(|broker| broker.leader_count));
-    let old_replicas = Vec::from_iter(brokers.iter().map(|broker| broker.replica_count));
+    let old_leaders: Vec<_> = brokers.iter().map(|broker| broker.leader_count).collect();
+    let old_replicas: Vec<_> = brokers.iter().map(|broker| broker.replica_count).collect();
     let old_partitions = old_replicas.iter().copied().fold(old_leaders.iter().sum(), usize::max);
     let partitions = (old_partitions + placed.leaders.iter().sum::<usize>()) as f64;
 
@@ -260,7 +260,7 @@ fn broker_shares(suite: &PlacerSuite, distribution: &Distribution<'_>) -> Vec<Br
         let kept = |at: usize| if weights[at] == 0.0 { old[at] } else { 0 };
         let shared: usize = (0..brokers.len()).map(|at| old[at] + new[at] - kept(at)).sum();
         let shares = divide_by_weight(shared as f64, weights, partitions);
-        Vec::from_iter((0..brokers.len()).map(|at| shares[at] + kept(at) as f64))
+        (0..brokers.len()).map(|at| shares[at] + kept(at) as f64).collect::<Vec<_>>()
     };
     let fair_replicas = fair_shares(&old_replicas, &placed.replicas, &replica_weights);
     let fair_leaders = fair_shares(&old_leaders, &placed.leaders, &leader_weights);
@@ -437,7 +437,7 @@ impl PlacementReport {
 fn write_table(f: &mut fmt::Formatter<'_>, rows: &[Vec<String>]) -> fmt::Result {
     let width =
         |column: usize| rows.iter().filter_map(|row| Some(row.get(column)?.chars().count())).max();
-    let widths = Vec::from_iter((0..).map_while(width));
+    let widths: Vec<_> = (0..).map_while(width).collect();
     for row in rows {
         let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}   "));
         writeln!(f, "{}", String::from_iter(cells).trim_end())?;

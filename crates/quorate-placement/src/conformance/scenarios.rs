@@ -231,7 +231,7 @@ impl Scenario {
         }
 
         let labeled = |labeling| Scenario { labeling, ..self };
-        let mut uniform = Vec::from_iter((0..combinations).map(Labeling::Uniform).map(labeled));
+        let mut uniform: Vec<_> = (0..combinations).map(Labeling::Uniform).map(labeled).collect();
         rng.shuffle(&mut uniform);
 
         let brokers: usize = self.racks.iter().sum();

@@ -140,7 +140,7 @@ impl<'a, S: RaftStorage<Payload: Clone + PartialEq>> Case<'a, S> {
             batches.push(batch);
         }
 
-        let listed = Vec::from_iter(batches.iter().take(4).map(describe)).join(", ");
+        let listed = batches.iter().take(4).map(describe).collect::<Vec<_>>().join(", ");
         let more = if count > 4 { format!(", and {} more", count - 4) } else { String::new() };
         self.calls.push(format!("append({listed}{more})"));
         self.call(|storage| storage.append(&batches))
@@ -204,7 +204,8 @@ impl<'a, S: RaftStorage<Payload: Clone + PartialEq>> Case<'a, S> {
         if self.earlier_elections.contains(&election) {
             self.model.election = election;
         }
-        for base in Vec::from_iter(self.model.log.range(self.durable_end..).map(|(base, _)| *base))
+        for base in
+            self.model.log.range(self.durable_end..).map(|(base, _)| *base).collect::<Vec<_>>()
         {
             if self.call(|storage| storage.read_batch(base))?.is_none() {
                 let Ok(()) = self.model.truncate(base);
@@ -266,7 +267,7 @@ impl<'a, S: RaftStorage<Payload: Clone + PartialEq>> Case<'a, S> {
     /// The end of the snapshot, or of a batch after it.
     fn random_boundary(&self, rng: &mut Rng) -> Offset {
         let ends = self.model.log.range(self.snapshot_end..).map(|(_, batch)| batch.end);
-        let boundaries = Vec::from_iter(ends.chain([self.snapshot_end]));
+        let boundaries: Vec<_> = ends.chain([self.snapshot_end]).collect();
         boundaries[rng.index(boundaries.len())]
     }
 }

@@ -76,9 +76,8 @@ impl ServerTls {
 /// The subject of a trusted leaf whose issuer is not trusted. Java accepts such a certificate, and
 /// rustls cannot.
 pub(super) fn find_leaf_without_issuer(trusted: &[CertificateDer<'_>]) -> Option<String> {
-    let subjects = Vec::from_iter(
-        trusted.iter().filter_map(parse_fields).map(|fields| fields.subject().clone()),
-    );
+    let subjects: Vec<_> =
+        trusted.iter().filter_map(parse_fields).map(|fields| fields.subject().clone()).collect();
     let mut leaves = trusted.iter().filter(|certificate| is_leaf(certificate));
     let leaf = leaves.find(|leaf| {
         parse_fields(leaf).is_some_and(|fields| !subjects.contains(fields.issuer()))

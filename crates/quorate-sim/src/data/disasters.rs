@@ -58,7 +58,7 @@ impl<R: Replication> DataSimulation<R> {
         self.nodes.note(None, || format!("disaster: {disaster:?}"));
 
         let pids =
-            |this: &Self| Vec::from_iter(brokers.iter().map(|id| this.nodes.machines[id].pid));
+            |this: &Self| brokers.iter().map(|id| this.nodes.machines[id].pid).collect::<Vec<_>>();
         let pids_before = pids(self);
         match disaster {
             Disaster::Majority => {
@@ -123,7 +123,8 @@ impl<R: Replication> DataSimulation<R> {
         if topics.by_name("between-the-recoveries").is_none()
             || (has_missed_topic && topics.by_name("missed").is_none())
         {
-            let detail = format!("{:?}", Vec::from_iter(topics.iter().map(|topic| topic.name())));
+            let detail =
+                format!("{:?}", topics.iter().map(|topic| topic.name()).collect::<Vec<_>>());
             return Err(InvariantViolation::new("a second recovery keeps all topics", detail));
         }
         Ok(())

@@ -157,8 +157,8 @@ impl<R: Replication> DataSimulation<R> {
         let Some(first) = partition.leader else {
             return Ok(());
         };
-        let followers =
-            Vec::from_iter(partition.replicas.iter().copied().filter(|id| *id != first));
+        let followers: Vec<_> =
+            partition.replicas.iter().copied().filter(|id| *id != first).collect();
         let second = followers[0];
         let third = followers[1];
 

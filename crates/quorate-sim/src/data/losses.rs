@@ -109,16 +109,15 @@ impl Losses {
         epoch: LeaderEpoch,
         committed: &mut BTreeMap<Offset, LoggedWrite>,
     ) -> Result<(), String> {
-        let elections =
-            Vec::from_iter(self.pending.extract_if(.., |election| election.epoch <= epoch));
+        let elections: Vec<_> =
+            self.pending.extract_if(.., |election| election.epoch <= epoch).collect();
         if elections.is_empty() {
             return Ok(());
         }
 
         let log = self.logs[&leader].clone();
-        let missing = Vec::from_iter(
-            committed.values().copied().filter(|write| write.find_in(&log).is_none()),
-        );
+        let missing: Vec<_> =
+            committed.values().copied().filter(|write| write.find_in(&log).is_none()).collect();
         for write in missing {
             self.count_loss(write, leader, &elections)?;
             self.lost.push((write.offset, write.write));
@@ -184,7 +183,7 @@ impl Losses {
         } else if elections.iter().any(is_ambiguous) {
             self.counts.ambiguous += 1;
         } else {
-            let holders = Vec::from_iter(copies.keys());
+            let holders: Vec<_> = copies.keys().collect();
             return Err(format!(
                 "{winner} leads without offset {}, which {holders:?} have, after {elections:?}",
                 write.offset

@@ -268,7 +268,7 @@ fn inject(workload: &mut impl Workload, fault: Fault, [id, other]: [NodeId; 2]) 
         Fault::FailDisk => nodes.fail_disk(id),
         Fault::JumpClocks => {
             let by = nodes.rng.below(20_000) as i64 - 10_000;
-            nodes.jump_clocks(&Vec::from_iter(nodes.machines.keys().copied()), by);
+            nodes.jump_clocks(&nodes.machines.keys().copied().collect::<Vec<_>>(), by);
         }
         Fault::ElectPreferredLeaders => {
             let request = ElectLeadersRequest { topic_partitions: None, ..Default::default() };
@@ -382,7 +382,7 @@ impl Simulation<KafkaCluster> {
     pub(crate) fn isolate_with_active_controller(&mut self, machines: &[NodeId]) {
         let controller = self.active_or_first_controller();
         let minority = [machines, &[controller]].concat();
-        for other in Vec::from_iter(self.machines.keys().copied()) {
+        for other in self.machines.keys().copied().collect::<Vec<_>>() {
             for &id in minority.iter().filter(|_| !minority.contains(&other)) {
                 self.net.block(id, other);
                 self.net.block(other, id);

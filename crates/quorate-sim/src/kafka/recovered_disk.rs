@@ -57,7 +57,7 @@ impl RecoveredDisk {
 impl Simulation<KafkaCluster> {
     /// Gives the first controller the recovered log, and the others empty directories.
     pub(crate) fn recover(&mut self, sources: Vec<SourceDisk>) -> CheckResult {
-        let controllers = Vec::from_iter(self.cluster.spec.controllers.iter().map(|(id, _)| *id));
+        let controllers: Vec<_> = self.cluster.spec.controllers.iter().map(|(id, _)| *id).collect();
         let id = controllers[0];
         let directory = DirectoryId(self.rng.uuid());
         let voter = NewVoter { id, directory, endpoint: ClusterSpec::controller_endpoint(id) };

@@ -86,7 +86,7 @@ impl<S> RunReport<S> {
             options.interruption.map(|interruption| format!("--interrupt {interruption}")),
             Some("--trace".to_owned()),
         ];
-        Vec::from_iter(arguments.into_iter().flatten()).join(" ")
+        arguments.into_iter().flatten().collect::<Vec<_>>().join(" ")
     }
 }
 

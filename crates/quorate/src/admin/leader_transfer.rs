@@ -77,8 +77,8 @@ impl AdminClient {
 
     /// Asks the controllers until one of them leads.
     async fn find_leader(&self) -> Result<(Survey, QuorumLeader), String> {
-        let servers =
-            Vec::from_iter(self.inner.servers.split(',').map(|server| server.trim().to_owned()));
+        let servers: Vec<_> =
+            self.inner.servers.split(',').map(|server| server.trim().to_owned()).collect();
         let mut config = self.inner.options.connection_config();
         config.cluster_id = self.inner.client.cluster_id().map(str::to_owned);
 

@@ -177,12 +177,15 @@ impl AdminClient {
     ) -> Result<Vec<Result<bool, ApiError>>, AdminError> {
         let mut results = Vec::new();
         for names in topics.chunks(TOPICS_PER_REQUEST) {
-            let resources = Vec::from_iter(names.iter().map(|name| DescribeConfigsResource {
-                resource_type: ConfigKind::TOPIC.0,
-                resource_name: (*name).to_owned(),
-                configuration_keys: Some(vec![SINGLE_OWNER_CONFIG.to_owned()]),
-                ..Default::default()
-            }));
+            let resources: Vec<_> = names
+                .iter()
+                .map(|name| DescribeConfigsResource {
+                    resource_type: ConfigKind::TOPIC.0,
+                    resource_name: (*name).to_owned(),
+                    configuration_keys: Some(vec![SINGLE_OWNER_CONFIG.to_owned()]),
+                    ..Default::default()
+                })
+                .collect();
             let request = DescribeConfigsRequest { resources, ..Default::default() };
 
             let response = self.send(&request, |_| ErrorCode::None).await?;

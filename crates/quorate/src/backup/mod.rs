@@ -90,7 +90,7 @@ fn has_lost_all_topics(earlier: &LogSource, new: &LogSource) -> bool {
     };
 
     // One image at a time, since each may be large.
-    let ids = Vec::from_iter(image_of(earlier).topics().iter().map(|topic| topic.id()));
+    let ids: Vec<_> = image_of(earlier).topics().iter().map(|topic| topic.id()).collect();
     let now = image_of(new);
     !ids.is_empty() && ids.iter().all(|id| now.topics().by_id(*id).is_none())
 }

@@ -146,8 +146,8 @@ impl Model {
 
     /// A position from `first` on, and often the end.
     fn random_position(&self, rng: &mut Rng, first: Offset) -> LogPosition {
-        let positions =
-            Vec::from_iter(self.positions().filter(|position| position.offset >= first));
+        let positions: Vec<_> =
+            self.positions().filter(|position| position.offset >= first).collect();
         if rng.one_in(6) { self.end() } else { positions[rng.index(positions.len())] }
     }
 }

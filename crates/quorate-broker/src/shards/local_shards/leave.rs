@@ -150,7 +150,7 @@ impl LocalShards {
     fn describe_wait(&self) -> String {
         let remaining = || self.shards.iter().filter(|(_, shard)| !shard.is_closed());
         let named = remaining().take(LOGGED_SHARDS_MAX);
-        let named = Vec::from_iter(named.map(|(id, shard)| self.describe_shard(*id, shard)));
+        let named: Vec<_> = named.map(|(id, shard)| self.describe_shard(*id, shard)).collect();
 
         match remaining().count() - named.len() {
             _ if named.is_empty() => "the controller".to_owned(),

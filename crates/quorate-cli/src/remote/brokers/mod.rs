@@ -124,8 +124,8 @@ impl Brokers {
 impl List {
     fn run(&self) -> anyhow::Result<bool> {
         let image = self.controllers.read_metadata()?;
-        let brokers =
-            Vec::from_iter(image.brokers().map(|broker| ListedBroker::new(&image, broker)));
+        let brokers: Vec<_> =
+            image.brokers().map(|broker| ListedBroker::new(&image, broker)).collect();
         if self.json {
             output::print_json(&brokers);
             return Ok(true);

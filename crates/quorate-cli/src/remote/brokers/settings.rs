@@ -48,8 +48,8 @@ impl Label {
     pub fn run(&self) -> anyhow::Result<bool> {
         let id = NodeId(self.id);
         let labels = parse_labels(&self.labels.join(",")).map_err(|error| anyhow!(error))?;
-        let added = Vec::from_iter(labels.iter().map(|(name, value)| (&**name, &**value)));
-        let removed = Vec::from_iter(self.remove.iter().map(String::as_str));
+        let added: Vec<_> = labels.iter().map(|(name, value)| (&**name, &**value)).collect();
+        let removed: Vec<_> = self.remove.iter().map(String::as_str).collect();
 
         self.controllers
             .administer(async |admin| {

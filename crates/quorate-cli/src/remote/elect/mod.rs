@@ -82,7 +82,7 @@ impl Elect {
         let client = self.controllers.to_client();
         let OfflinePartitions { partitions, brokers } = self.wait_for_reports(&client)?;
         let compare = |partition| ComparedPartition::from_reports(partition, &brokers);
-        let mut partitions = Vec::from_iter(partitions.into_values().map(compare));
+        let mut partitions: Vec<_> = partitions.into_values().map(compare).collect();
 
         let file = self.broker_config.as_deref().or(client.command_config.as_deref());
         let config = connection_config(&client.cluster, file, client.timeout())?;
@@ -93,8 +93,8 @@ impl Elect {
             &config,
         );
 
-        let mut proposals =
-            Vec::from_iter(partitions.iter().map(|partition| self.choices.propose(partition)));
+        let mut proposals: Vec<_> =
+            partitions.iter().map(|partition| self.choices.propose(partition)).collect();
         if !self.json {
             report::accepted_lines(&proposals).iter().for_each(output::print_progress);
         }

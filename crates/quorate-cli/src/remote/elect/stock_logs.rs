@@ -143,7 +143,8 @@ fn connect(
         }
     }
 
-    let names = Vec::from_iter(broker.listeners.iter().map(|listener| &*listener.name)).join(", ");
+    let names =
+        broker.listeners.iter().map(|listener| &*listener.name).collect::<Vec<_>>().join(", ");
     Err(failure.unwrap_or_else(|| match name {
         Some(name) => anyhow!("the broker has no listener {name}, only {names}"),
         None => anyhow!("the listeners {names} need another security.protocol"),

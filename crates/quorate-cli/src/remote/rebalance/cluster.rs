@@ -213,7 +213,7 @@ impl Partition {
 impl ClusterLayout {
     pub fn read_cluster(source: &ClusterSource) -> anyhow::Result<ClusterLayout> {
         let mut cluster = ClusterLayout::read_replicas(source)?;
-        for id in Vec::from_iter(cluster.brokers.keys().copied()) {
+        for id in cluster.brokers.keys().copied().collect::<Vec<_>>() {
             cluster.read_directories(&source.client, id)?;
         }
         Ok(cluster)
@@ -225,7 +225,7 @@ impl ClusterLayout {
     /// or permissions, and the few other brokers would get all replicas.
     pub fn read_directories_or_eject(&mut self, client: &ClientArgs) -> anyhow::Result<()> {
         let mut failures = 0;
-        for id in Vec::from_iter(self.brokers.keys().copied()) {
+        for id in self.brokers.keys().copied().collect::<Vec<_>>() {
             let Err(error) = self.read_directories(client, id) else { continue };
             failures += 1;
             if failures > self.brokers.len() / 2 {

@@ -215,7 +215,7 @@ impl<'a> ContinuousRun<'a> {
         draining: &BTreeSet<i32>,
     ) -> anyhow::Result<()> {
         cluster.read_directories_or_eject(&self.command.source.client)?;
-        let removed = Vec::from_iter(dead.union(draining).copied());
+        let removed: Vec<_> = dead.union(draining).copied().collect();
         let options = PlanOptions { removed: &removed, ..self.command.plan_options(self.plugins) };
         let plan = plan_round(&mut cluster, &options, dead, &self.decider.borrow())?;
 
@@ -296,7 +296,7 @@ pub fn plan_round(
         cluster.eject(id, Ejection::NoProgress);
     }
 
-    let repaired = Vec::from_iter(dead.iter().copied());
+    let repaired: Vec<_> = dead.iter().copied().collect();
     let mut plan = RebalancePlan::new(cluster, &PlanOptions { repaired: &repaired, ..*options })?;
     if !dead.is_empty() && !plan.has_changes() {
         plan = RebalancePlan::new(cluster, options)?;

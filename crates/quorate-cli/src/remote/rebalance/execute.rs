@@ -171,7 +171,7 @@ impl PlanExecution<'_> {
     /// Fails with the first refusal, if there is one.
     fn check_refusals(&self, refusals: &Refusals) -> anyhow::Result<()> {
         let Some(reason) = refusals.values().next() else { return Ok(()) };
-        let names = Vec::from_iter(refusals.keys().map(|at| self.cluster.partition_name(*at)));
+        let names: Vec<_> = refusals.keys().map(|at| self.cluster.partition_name(*at)).collect();
         bail!(output::ErrorLines(vec![
             format!("the controller refuses to reassign {}: {reason}", name_partitions(&names)),
             "No further move begins. If the reason is a placement rule, run this command with --controllers, and \

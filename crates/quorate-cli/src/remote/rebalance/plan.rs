@@ -371,8 +371,8 @@ impl RebalancePlan {
             .collect();
 
         let topics = options.placer_topics(cluster);
-        let topics = Vec::from_iter(topics.iter().map(|topic| &**topic));
-        let removed = Vec::from_iter(options.removed.iter().map(|id| cluster.usable_broker(*id)));
+        let topics: Vec<_> = topics.iter().map(|topic| &**topic).collect();
+        let removed: Vec<_> = options.removed.iter().map(|id| cluster.usable_broker(*id)).collect();
         let mut planner_options = RebalanceOptions::default();
         planner_options.measure = options.measure;
         planner_options.goal = goal;
@@ -415,11 +415,14 @@ impl RebalancePlan {
             |id: &i32| cluster.brokers.get(id).map(|broker| broker.rack.as_deref()).ok_or(*id);
         // The other rack may have no broker that the rules of a topic allow.
         let topics = options.placer_topics(cluster);
-        let has_rules = Vec::from_iter(topics.iter().map(|topic| {
-            options
-                .plugins
-                .is_some_and(|plugins| plugins.placer().check_rules(&**topic, &[]).is_some())
-        }));
+        let has_rules: Vec<_> = topics
+            .iter()
+            .map(|topic| {
+                options
+                    .plugins
+                    .is_some_and(|plugins| plugins.placer().check_rules(&**topic, &[]).is_some())
+            })
+            .collect();
 
         for (at, new) in self.replicas.iter().enumerate() {
             let old = &cluster.partitions[at].replicas;

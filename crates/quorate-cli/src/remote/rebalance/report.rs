@@ -153,7 +153,7 @@ pub fn verdict_text(
 ) -> String {
     let loads = broker_loads(cluster, plan);
     let remaining = loads.iter().filter(|(id, _)| !options.removed.contains(id));
-    let amounts = Vec::from_iter(remaining.map(|(_, [_, after])| after.amount(options.measure)));
+    let amounts: Vec<_> = remaining.map(|(_, [_, after])| after.amount(options.measure)).collect();
     let is_drained = RemainingReplicas::after_plan(cluster, options, &plan.replicas).0.is_empty();
     let verdict = if is_drained && is_balanced(&amounts, options.measure) {
         "The cluster is balanced.\n"
@@ -180,8 +180,8 @@ fn is_balanced(amounts: &[u64], measure: Measure) -> bool {
 
 /// What else the plan does, and what it cannot do.
 fn notes(cluster: &ClusterLayout, plan: &RebalancePlan, options: &PlanOptions<'_>) -> Vec<String> {
-    let mut notes =
-        Vec::from_iter(plan.stuck_reasons.iter().map(|reason| format!("Left out: {reason}")));
+    let mut notes: Vec<_> =
+        plan.stuck_reasons.iter().map(|reason| format!("Left out: {reason}")).collect();
     for at in plan.cancelled_reassignments.keys() {
         notes.push(format!("--execute cancels {}.", cancellation_text(cluster, plan, *at)));
     }

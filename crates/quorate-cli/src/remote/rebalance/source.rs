@@ -99,8 +99,8 @@ impl ClusterSource {
             return Ok(());
         }
 
-        let topics =
-            Vec::from_iter(described.topics.iter().filter_map(|topic| topic.name.as_deref()));
+        let topics: Vec<_> =
+            described.topics.iter().filter_map(|topic| topic.name.as_deref()).collect();
         let owners =
             self.client.administer(async |admin| admin.are_single_owner(&topics).await)??;
         for (name, is_single_owner) in topics.iter().zip(owners) {
@@ -130,7 +130,7 @@ impl ClusterLayout {
             }
         }
 
-        let ids = |nodes: &[NodeId]| Vec::from_iter(nodes.iter().map(|node| node.0));
+        let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
         for topic in image.topics().iter().filter(|topic| !topic.is_single_owner()) {
             for (index, partition) in topic.partitions() {
                 let kept = partition.replicas.iter().filter(|id| !partition.removing.contains(id));

@@ -81,7 +81,7 @@ impl<'a> MoveWait<'a> {
     /// time.
     fn check(&mut self, progress: &mut CopyProgress) -> anyhow::Result<bool> {
         let reassigning = self.execution.read_reassigning()?;
-        let moving = Vec::from_iter(reassigning.intersection(&self.partitions).copied());
+        let moving: Vec<_> = reassigning.intersection(&self.partitions).copied().collect();
         let is_due = progress.is_due();
         if !moving.is_empty() && !is_due {
             return Ok(false);
@@ -137,11 +137,13 @@ impl<'a> MoveWait<'a> {
     fn read_copy_state(&self, awaited: &[AwaitedReplica]) -> (CopyState, Vec<String>) {
         let execution = self.execution;
         let topics = execution.group_by_topic(self.partitions.iter().copied()).into_iter();
-        let topics = Vec::from_iter(topics.map(|(topic, partitions)| DescribableLogDirTopic {
-            topic,
-            partitions: execution.partition_indices(&partitions),
-            ..Default::default()
-        }));
+        let topics: Vec<_> = topics
+            .map(|(topic, partitions)| DescribableLogDirTopic {
+                topic,
+                partitions: execution.partition_indices(&partitions),
+                ..Default::default()
+            })
+            .collect();
 
         let mut state = CopyState::default();
         let mut errors = Vec::new();
@@ -246,7 +248,7 @@ impl<'a> MoveWait<'a> {
         let kept = self.execution.cancel_reassignments(&cancelled, |_| {})?;
         cancelled.retain(|at| !kept.contains_key(at));
 
-        let partitions = Vec::from_iter(cancelled.iter().map(|at| cluster.partition_name(*at)));
+        let partitions: Vec<_> = cancelled.iter().map(|at| cluster.partition_name(*at)).collect();
         let outcome = if partitions.is_empty() {
             "no move can be cancelled".to_owned()
         } else {

@@ -107,8 +107,8 @@ fn check_request(
     let max_records = usize::try_from(partitions).unwrap_or(0) + other_records.sum::<usize>();
 
     let duplicate = ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name.");
-    let mut rejected =
-        Vec::from_iter(duplicates.into_iter().map(|name| failed_topic(name, &duplicate)));
+    let mut rejected: Vec<_> =
+        duplicates.into_iter().map(|name| failed_topic(name, &duplicate)).collect();
     if names.contains(METADATA_TOPIC) {
         let message = format!("Creation of internal topic {METADATA_TOPIC} is prohibited.");
         let error = ApiError::new(ErrorCode::InvalidRequest, message);

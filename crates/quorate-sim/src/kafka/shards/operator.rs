@@ -78,7 +78,7 @@ impl Operator {
         image: &MetadataImage,
     ) -> Option<(Request, String)> {
         let shards = all_shards(image);
-        let workers = Vec::from_iter(image.brokers().map(|broker| broker.id));
+        let workers: Vec<_> = image.brokers().map(|broker| broker.id).collect();
         let shard = choose(rng, &shards)?;
         let worker = *choose(rng, &workers)?;
         let name = |shard: &Shard<'_>| format!("{}-{}", shard.topic, shard.id.index);
@@ -92,8 +92,8 @@ impl Operator {
             // The end of the run counts the shards that are quarantined, and retries them.
             3 if !shard.is_quarantined => (retry_request(shard), format!("elects {}", name(shard))),
             4..=7 => {
-                let moving =
-                    Vec::from_iter(shards.iter().filter(|shard| shard.phase.target().is_some()));
+                let moving: Vec<_> =
+                    shards.iter().filter(|shard| shard.phase.target().is_some()).collect();
                 let shard = choose(rng, &moving)?;
                 (move_request(shard, None), format!("cancels the move of {}", name(shard)))
             }

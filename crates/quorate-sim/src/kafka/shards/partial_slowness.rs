@@ -57,7 +57,7 @@ pub(super) fn run<W: ShardWorkload>(
     leader: NodeId,
 ) -> CheckResult {
     let voters = sim.nodes.cluster.spec.controllers.iter().map(|(id, _)| *id);
-    let mut followers = Vec::from_iter(voters.filter(|id| *id != leader));
+    let mut followers: Vec<_> = voters.filter(|id| *id != leader).collect();
     sim.nodes.rng.shuffle(&mut followers);
     sim.nodes.note(None, || format!("the slowness begins: {fault:?}"));
 

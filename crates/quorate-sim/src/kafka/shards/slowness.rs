@@ -71,7 +71,7 @@ const FAULTS: [(Fault, usize, u32); 9] = [
 
 /// The other phases shorten all timeouts and limits, which no real bandwidth would fit.
 pub(super) fn use_default_settings(spec: &mut ClusterSpec, rng: &mut Rng) {
-    spec.controllers = Vec::from_iter((1..=3).map(|id| (NodeId(id), DirectoryId(rng.uuid()))));
+    spec.controllers = (1..=3).map(|id| (NodeId(id), DirectoryId(rng.uuid()))).collect::<Vec<_>>();
     spec.initial_voter_count = 3;
     spec.election_timeout = SECOND;
     spec.fetch_timeout = 2 * SECOND;
@@ -188,9 +188,8 @@ fn begin_fault<W: ShardWorkload>(
         }
         Fault::FailoverOnSlowDisks | Fault::FailoverWithSlowVoter => {
             let count = if fault == Fault::FailoverOnSlowDisks { 3 } else { 1 };
-            let mut voters = Vec::from_iter(
-                sim.nodes.cluster.spec.controllers.iter().map(|controller| controller.0),
-            );
+            let mut voters: Vec<_> =
+                sim.nodes.cluster.spec.controllers.iter().map(|controller| controller.0).collect();
             voters.sort_by_key(|id| *id == leader);
             for id in &voters[..count] {
                 sim.nodes.set_disk_health(*id, DiskHealth::Slow(1000));

@@ -154,7 +154,7 @@ impl ControllerSpec {
             crate::nodes::http::report_discovery(&self);
         }
 
-        let peers = Vec::from_iter(self.peers()?.values().map(Address::to_string));
+        let peers: Vec<_> = self.peers()?.values().map(Address::to_string).collect();
         let own_address = Address::from(&self.first_listener()?.endpoint).to_string();
         let lock = files.log.directory_lock();
         let worker = DiskWorker::new(files.log);

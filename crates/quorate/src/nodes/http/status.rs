@@ -190,7 +190,7 @@ impl Status<'_> {
         let labels = self.image.broker_settings(broker.id).labels;
         let labels = (!labels.is_empty()).then(|| {
             let labels = labels.iter().take(LABELS_MAX);
-            Vec::from_iter(labels.map(|(name, value)| format!("{name}={value}"))).join(" ")
+            labels.map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
         });
         let counts = self.image.topics().broker_counts(broker.id);
         json!({

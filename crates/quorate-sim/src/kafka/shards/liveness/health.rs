@@ -60,7 +60,8 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
                     .iter()
                     .any(|problem| problem.partitions.count > problem.partitions.examples.len())
                 {
-                    let kinds = Vec::from_iter(problems.iter().map(|problem| problem.kind.name()));
+                    let kinds: Vec<_> =
+                        problems.iter().map(|problem| problem.kind.name()).collect();
                     let detail = format!("{state}, and health reports only {kinds:?}");
                     self.fail("health names a shard that is not served", detail);
                 }

@@ -392,9 +392,8 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
         let image = self.sim.image();
         let shards = all_shards(image);
         let core = self.workers.iter().filter(|worker| worker.is_core() && !worker.is_gone);
-        let ids = Vec::from_iter(
-            core.map(|worker| (worker.machine, self.sim.workers[&worker.machine].id)),
-        );
+        let ids: Vec<_> =
+            core.map(|worker| (worker.machine, self.sim.workers[&worker.machine].id)).collect();
 
         let owned_by = |id| shards.iter().filter(move |shard| shard.phase.owner() == Some(id));
         for &(machine, empty) in &ids {
