@@ -10,10 +10,10 @@ use quorate_protocol::codec::Message;
 use quorate_protocol::messages::{ApiKey, RequestHeader, decode_response, encode_request};
 
 /// The maximum size of a response.
-pub const FRAME_MAX: usize = 64 * 1024 * 1024;
+pub const MAX_FRAME: usize = 64 * 1024 * 1024;
 
 /// The maximum timeout for connecting.
-const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(10);
+const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The header of a request.
 pub fn request_header<M: Message>(
@@ -40,7 +40,7 @@ impl Connection {
     pub fn open(address: &str, timeout: Duration) -> anyhow::Result<Connection> {
         let mut connected = Err(std::io::ErrorKind::NotFound.into());
         for candidate in address.to_socket_addrs()? {
-            connected = TcpStream::connect_timeout(&candidate, timeout.min(CONNECT_TIMEOUT_MAX));
+            connected = TcpStream::connect_timeout(&candidate, timeout.min(MAX_CONNECT_TIMEOUT));
             if connected.is_ok() {
                 break;
             }
@@ -72,7 +72,7 @@ impl Connection {
         let mut prefix = [0; 4];
         self.stream.read_exact(&mut prefix)?;
         let length = usize::try_from(i32::from_be_bytes(prefix)).unwrap_or(usize::MAX);
-        if length > FRAME_MAX {
+        if length > MAX_FRAME {
             let name = M::KEY.map(ApiKey::from_code);
             bail!("the response to {name:?} has {length} bytes");
         }

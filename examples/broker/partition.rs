@@ -19,7 +19,7 @@ use super::compression::decompress;
 use super::log::{PartitionLog, log_entry};
 
 /// How much a follower requests of each partition.
-const FETCH_BYTES_MAX: i32 = 1 << 20;
+const MAX_FETCH_BYTES: i32 = 1 << 20;
 
 /// A replica on this broker.
 #[derive(Debug)]
@@ -251,7 +251,7 @@ pub fn request_to_wire(request: &ReplicaFetchRequest) -> FetchPartition {
         fetch_offset: request.offset.0,
         last_fetched_epoch: request.last_epoch.map_or(-1, |epoch| epoch.0),
         log_start_offset: 0,
-        partition_max_bytes: FETCH_BYTES_MAX,
+        partition_max_bytes: MAX_FETCH_BYTES,
         ..Default::default()
     }
 }

@@ -13,7 +13,7 @@ use tokio::task::block_in_place;
 use tokio::time::{Instant, timeout_at};
 
 use super::partition::AppendedBatch;
-use super::producers::IN_FLIGHT_MAX;
+use super::producers::MAX_IN_FLIGHT;
 use super::requests::{RecordService, deadline_in, resolve};
 use super::validation::{TopicConfig, validate_batch};
 
@@ -153,7 +153,7 @@ impl RefusedBatches {
     /// producer has seen their responses, so it orders their retries itself.
     fn on_request(&mut self) {
         self.requests.push_front(BTreeMap::new());
-        self.requests.truncate(IN_FLIGHT_MAX);
+        self.requests.truncate(MAX_IN_FLIGHT);
     }
 
     fn insert(&mut self, topic: &TopicProduceData, partition: &PartitionProduceData) {

@@ -10,9 +10,9 @@ use quorate::protocol::batch::UserBatchHeader;
 use quorate::types::ErrorCode;
 
 /// A producer has at most five requests in flight, so it never retries an older batch.
-pub const IN_FLIGHT_MAX: usize = 5;
+pub const MAX_IN_FLIGHT: usize = 5;
 /// Beyond this number of producers, the producer that has been idle longest is forgotten.
-const PRODUCERS_MAX: usize = 10_000;
+const MAX_PRODUCERS: usize = 10_000;
 
 /// The producers of one partition.
 #[derive(Debug, Default)]
@@ -83,11 +83,11 @@ impl Producers {
         let next_sequence = (i64::from(sent.base_sequence) + batch.offset_count) % (1 << 31);
         producer.next_sequence = next_sequence as i32;
         producer.batches.push_back(*batch);
-        if producer.batches.len() > IN_FLIGHT_MAX {
+        if producer.batches.len() > MAX_IN_FLIGHT {
             producer.batches.pop_front();
         }
 
-        if self.by_id.len() > PRODUCERS_MAX {
+        if self.by_id.len() > MAX_PRODUCERS {
             self.forget_idlest();
         }
     }

@@ -27,7 +27,7 @@ use super::partition::{
 };
 
 /// The limit on the bytes of records in a response, even if the request asks for more.
-const RESPONSE_BYTES_MAX: i32 = 16 << 20;
+const MAX_RESPONSE_BYTES: i32 = 16 << 20;
 /// How long a leader without new records delays its response to a follower.
 const FOLLOWER_WAIT_MS: i32 = 500;
 const FILE_ENDING: &str = ".records";
@@ -141,7 +141,7 @@ impl Replicas {
             None => FetchSender::Consumer,
         };
 
-        let budget = request.max_bytes.clamp(0, RESPONSE_BYTES_MAX) as usize;
+        let budget = request.max_bytes.clamp(0, MAX_RESPONSE_BYTES) as usize;
         let mut size = 0;
         for topic in &request.topics {
             let mut partitions = Vec::new();
@@ -181,7 +181,7 @@ impl Replicas {
         let mut request = FetchRequest {
             max_wait_ms: FOLLOWER_WAIT_MS,
             min_bytes: 1,
-            max_bytes: RESPONSE_BYTES_MAX,
+            max_bytes: MAX_RESPONSE_BYTES,
             ..Default::default()
         };
 

@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep_until};
 use super::replicas::{Replicas, fetching_follower};
 
 /// Limits how long a request may wait, because a client's disconnect goes unnoticed meanwhile.
-const WAIT_MS_MAX: i32 = 60_000;
+const MAX_WAIT_MS: i32 = 60_000;
 /// The pause between warnings about groups and transactions. Some clients retry many times a
 /// second.
 const WARNING_INTERVAL: Duration = Duration::from_secs(2);
@@ -311,5 +311,5 @@ fn resolve_to_describe(
 
 /// The end of a wait that a client has asked for.
 pub fn deadline_in(millis: i32) -> Instant {
-    Instant::now() + Duration::from_millis(millis.clamp(0, WAIT_MS_MAX) as u64)
+    Instant::now() + Duration::from_millis(millis.clamp(0, MAX_WAIT_MS) as u64)
 }

@@ -23,7 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// descriptors, and the logs need some of them.
 const MAX_CONNECTIONS: usize = 500;
 /// The limit on topics and partitions in a request. Each needs far more memory than its wire size.
-const ENTRIES_MAX: usize = 100_000;
+const MAX_ENTRIES: usize = 100_000;
 
 /// Starts a broker that stores records, on a multi-threaded tokio runtime. Returns when the broker
 /// is unfenced. The returned task serves requests and replicates until the broker has stopped.
@@ -72,7 +72,7 @@ async fn serve_connection(service: RecordService, mut connection: ClientConnecti
     let mut refused = RefusedBatches::default();
     while let Some(client) = connection.next_request().await {
         let response: Response = match client.decode() {
-            Ok(request) if entry_count(&request) > ENTRIES_MAX => {
+            Ok(request) if entry_count(&request) > MAX_ENTRIES => {
                 tracing::info!("closing a connection: {} has too many partitions", client.api());
                 return;
             }

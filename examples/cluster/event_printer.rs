@@ -12,7 +12,7 @@ use crate::output::Output;
 pub const BULK_TOPIC_PREFIX: &str = "one-of-many-";
 
 /// More leader changes than this at once are summarized.
-const LEADER_CHANGES_MAX: usize = 4;
+const MAX_LEADER_CHANGES: usize = 4;
 
 /// Prints events with the time since the start.
 #[derive(Debug, Clone, Copy)]
@@ -34,10 +34,10 @@ impl EventPrinter {
         let leaders =
             changes.iter().filter(|change| matches!(change, Change::Leader { .. })).count();
         for change in changes {
-            self.print_change(change, leaders > LEADER_CHANGES_MAX);
+            self.print_change(change, leaders > MAX_LEADER_CHANGES);
         }
 
-        if leaders > LEADER_CHANGES_MAX && !self.output.is_json() {
+        if leaders > MAX_LEADER_CHANGES && !self.output.is_json() {
             self.print_event("", Value::Null, &format!("{leaders} partitions have another leader"));
         }
     }

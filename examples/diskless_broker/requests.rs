@@ -28,7 +28,7 @@ type Shard = OpenShard<Mutex<SharedLog>>;
 const EMPTY_FETCH_DELAY: Duration = Duration::from_millis(50);
 /// Caps the client's `max_bytes`. A request that repeats a partition could otherwise exhaust
 /// memory.
-const FETCH_BYTES_MAX: i32 = 8 << 20;
+const MAX_FETCH_BYTES: i32 = 8 << 20;
 
 /// The timestamps with which ListOffsets asks for the end and for the start of a log.
 const LATEST: i64 = -1;
@@ -136,7 +136,7 @@ fn fetch(
     client: &ClientRequest,
     request: &FetchRequest,
 ) -> (FetchResponse, usize) {
-    let size_max = request.max_bytes.clamp(1, FETCH_BYTES_MAX) as usize;
+    let size_max = request.max_bytes.clamp(1, MAX_FETCH_BYTES) as usize;
     let mut response = FetchResponse::default();
     let mut size = 0;
     for topic in &request.topics {

@@ -313,12 +313,12 @@ impl<S: Storage> Store<S> {
 }
 
 /// The longest request.
-const LINE_BYTES_MAX: u64 = 1 << 20;
+const MAX_LINE_BYTES: u64 = 1 << 20;
 
 async fn serve<S: Storage>(worker: WorkerHandle<Store<S>>, socket: TcpStream) -> io::Result<()> {
     let mut socket = BufReader::new(socket);
     let mut line = String::new();
-    while (&mut socket).take(LINE_BYTES_MAX).read_line(&mut line).await? > 0 && line.ends_with('\n')
+    while (&mut socket).take(MAX_LINE_BYTES).read_line(&mut line).await? > 0 && line.ends_with('\n')
     {
         let words: Vec<&str> = line.trim_end().splitn(5, ' ').collect();
         let response = match words[..] {

@@ -219,7 +219,9 @@ fn main() {
         print_row("mean latency, ms", local(writers), 1, latency);
         print_row("commits a second", local(writers), 1, |measured| measured.commits_per_second);
         let pausing = Load { max_pause: Duration::from_millis(1), ..local(writers) };
-        print_row("the same with pauses of up to 1 ms", pausing, 1, |measured| measured.commits_per_second);
+        print_row("the same with pauses of up to 1 ms", pausing, 1, |measured| {
+            measured.commits_per_second
+        });
     }
 
     let large = Load { record_bytes: 16_000, ..load(30, 512) };

@@ -12,10 +12,10 @@ use crate::error::ApiError;
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// The number of lines that an API can log in an interval.
-const LINES_MAX: usize = 10;
+const MAX_LINES: usize = 10;
 
 /// The number of nodes for which an API keeps a reason. A client can invent any number of node ids.
-const NODES_MAX: usize = 128;
+const MAX_NODES: usize = 128;
 
 /// Logs why requests of nodes were rejected, and keeps the latest reasons.
 ///
@@ -80,7 +80,7 @@ impl RejectionLog {
         error: ApiError,
     ) -> ErrorCode {
         let api = ApiKey::BrokerRegistration;
-        let is_first = self.rejected_once.len() < NODES_MAX && self.rejected_once.insert(process);
+        let is_first = self.rejected_once.len() < MAX_NODES && self.rejected_once.insert(process);
         if !is_first {
             return self.record(now, api, node, error);
         }
@@ -108,7 +108,7 @@ impl RejectionLog {
 impl ApiRejections {
     fn set_latest(&mut self, node: NodeId, error: ApiError) {
         self.latest.retain(|(other, _)| *other != node);
-        if self.latest.len() == NODES_MAX {
+        if self.latest.len() == MAX_NODES {
             self.latest.remove(0);
         }
         self.latest.push((node, error));
@@ -119,7 +119,7 @@ impl ApiRejections {
         self.recent_lines.retain(|_, logged_at| now.since(*logged_at) < INTERVAL);
 
         let line = (node, code.code());
-        if self.recent_lines.len() == LINES_MAX || self.recent_lines.contains_key(&line) {
+        if self.recent_lines.len() == MAX_LINES || self.recent_lines.contains_key(&line) {
             self.suppressed += 1;
             return None;
         }

@@ -18,12 +18,12 @@ use crate::round::Job;
 use crate::unconfirmed_responses::UnconfirmedResponses;
 
 /// For how long heartbeats may delay a task that is due.
-const TASK_DELAY_MAX: Duration = Duration::from_secs(1);
+const MAX_TASK_DELAY: Duration = Duration::from_secs(1);
 
 /// No further step runs while the uncommitted steps began at least this far apart. So only two slow
 /// steps are uncommitted: more would delay responses, and followers would apply too much at once to
 /// fetch in time.
-const UNCOMMITTED_STEPS_SPAN_MAX: Duration = Duration::from_millis(25);
+const MAX_UNCOMMITTED_STEPS_SPAN: Duration = Duration::from_millis(25);
 
 pub(crate) struct LeaderState<C: CommandHandler> {
     pub epoch: Epoch,
@@ -154,7 +154,7 @@ impl<C: CommandHandler> LeaderState<C> {
     pub fn can_run_step(&self, max_uncommitted_steps: usize) -> bool {
         let steps = &self.uncommitted_steps;
         let are_slow = steps.front().zip(steps.back()).is_some_and(|(oldest, newest)| {
-            newest.started_at.since(oldest.started_at) >= UNCOMMITTED_STEPS_SPAN_MAX
+            newest.started_at.since(oldest.started_at) >= MAX_UNCOMMITTED_STEPS_SPAN
         });
         !self.paused_jobs.is_empty() && steps.len() < max_uncommitted_steps && !are_slow
     }
@@ -209,7 +209,7 @@ impl<C: CommandHandler> LeaderState<C> {
         }
 
         let since = *self.task_delayed_since.get_or_insert(now);
-        since + TASK_DELAY_MAX <= now
+        since + MAX_TASK_DELAY <= now
     }
 
     pub fn schedule_task(&mut self, task: C::Task, due: MonoTime) {

@@ -6,7 +6,7 @@ use quorate_types::Offset;
 use crate::events::KafkaEvent;
 
 /// More leader changes than this are reported as one event.
-const LEADER_EVENTS_MAX: usize = 100;
+const MAX_LEADER_EVENTS: usize = 100;
 
 /// The changes between two images.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -154,11 +154,11 @@ fn leader_events(delta: &Delta, changes: &mut DeltaEvents) {
         changes.unclean_elections += u64::from(is_unclean);
         changes.elections_from_elr += u64::from(change.is_from_elr);
         partitions += 1;
-        if partitions <= LEADER_EVENTS_MAX {
+        if partitions <= MAX_LEADER_EVENTS {
             events.extend(leader_event(delta, change));
         }
     }
-    if partitions > LEADER_EVENTS_MAX {
+    if partitions > MAX_LEADER_EVENTS {
         events = vec![KafkaEvent::LeadersChanged { partitions }];
     }
     changes.events.append(&mut events);

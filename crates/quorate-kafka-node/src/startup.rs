@@ -15,7 +15,7 @@ use quorate_storage::{RecoveredState, file_names};
 use quorate_types::{BrokerEpoch, ControlRecord, Offset, OffsetAndEpoch};
 
 /// The maximum size of a clean shutdown file in bytes; a real one is far smaller.
-const CLEAN_SHUTDOWN_BYTES_MAX: u64 = 4096;
+const MAX_CLEAN_SHUTDOWN_BYTES: u64 = 4096;
 
 /// The maximum size of the list of closed replicas in bytes, which suffices for ten million.
 const MAX_CLOSED_REPLICAS_BYTES: u64 = 1 << 30;
@@ -164,7 +164,7 @@ pub fn read_clean_shutdown(
 /// agree. A file that cannot be read counts as missing.
 fn read_previous_broker_epoch(vfs: &dyn Vfs, log_dirs: &[PathBuf]) -> Option<BrokerEpoch> {
     let read = |log_dir: &PathBuf| {
-        vfs.read_all(&log_dir.join(clean_shutdown::FILE_NAME), CLEAN_SHUTDOWN_BYTES_MAX).ok()
+        vfs.read_all(&log_dir.join(clean_shutdown::FILE_NAME), MAX_CLEAN_SHUTDOWN_BYTES).ok()
     };
     let files: Vec<_> = log_dirs.iter().map(read).collect();
     clean_shutdown::read_broker_epoch(files.iter().map(Option::as_deref))

@@ -63,7 +63,7 @@ pub const DEFAULT_WEIGHT: u32 = 100;
 const WEIGHTS: RangeInclusive<u32> = 1..=1_000_000;
 
 /// Labels are parsed for each placement, so their text is limited.
-const LABELS_BYTES_MAX: usize = 4096;
+const MAX_LABELS_BYTES: usize = 4096;
 
 /// The address must fit into the registration together with the labels.
 const MAX_ADDRESS_BYTES: usize = 1024;
@@ -372,8 +372,8 @@ pub fn parse_labels(text: &str) -> Result<BTreeMap<String, String>, InvalidBalan
 }
 
 fn parse_label_list(text: &str) -> Result<BTreeMap<String, String>, String> {
-    if text.len() > LABELS_BYTES_MAX {
-        return Err(format!("the labels have more than {LABELS_BYTES_MAX} bytes"));
+    if text.len() > MAX_LABELS_BYTES {
+        return Err(format!("the labels have more than {MAX_LABELS_BYTES} bytes"));
     }
 
     let is_word =

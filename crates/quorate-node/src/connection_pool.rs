@@ -29,7 +29,7 @@ use crate::metrics::ChannelMetrics;
 use crate::response_timer::ResponseTimer;
 
 /// A connection is replaced after the peer has rejected all requests for this long.
-const REJECTION_TIME_MAX: Duration = Duration::from_secs(3);
+const MAX_REJECTION_TIME: Duration = Duration::from_secs(3);
 
 /// The reason why a request has no response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -266,12 +266,12 @@ impl ConnectionPool {
 
         // Every election has a few rejections, and must not wait for a new connection.
         let recent =
-            connection.rejections.filter(|(_, last)| now.since(*last) < REJECTION_TIME_MAX);
+            connection.rejections.filter(|(_, last)| now.since(*last) < MAX_REJECTION_TIME);
         let first = recent.map_or(now, |(first, _)| first);
         connection.rejections = Some((first, now));
 
         let is_idle = connection.sent.is_empty() && connection.queued.is_empty();
-        if is_idle && now.since(first) >= REJECTION_TIME_MAX {
+        if is_idle && now.since(first) >= MAX_REJECTION_TIME {
             self.disconnect(now, address);
         }
     }

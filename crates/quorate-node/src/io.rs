@@ -164,9 +164,9 @@ pub fn api_of_request(frame: &[u8]) -> Option<ApiKey> {
 pub fn is_urgent_request(frame: &[u8]) -> bool {
     // Any client can send these keys. Real requests are this small, and a larger request would cost
     // much time.
-    const URGENT_BYTES_MAX: usize = 2048;
+    const MAX_URGENT_BYTES: usize = 2048;
 
-    frame.len() <= URGENT_BYTES_MAX
+    frame.len() <= MAX_URGENT_BYTES
         && matches!(
             api_of_request(frame),
             Some(

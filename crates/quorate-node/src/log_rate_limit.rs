@@ -9,11 +9,11 @@ use quorate_types::MonoTime;
 use crate::events::{ConnectionErrorKind, NodeEvent};
 
 /// How many events of a kind are logged in an interval.
-const EVENTS_MAX: u32 = 5;
+const MAX_EVENTS: u32 = 5;
 
 /// The limit for changes of the quorum's leader. Each election causes two events, and a few
 /// elections in a row must be logged in full.
-const QUORUM_LEADER_EVENTS_MAX: u32 = 30;
+const MAX_QUORUM_LEADER_EVENTS: u32 = 30;
 
 /// The length of an interval.
 pub const RATE_LIMIT_INTERVAL: Duration = Duration::from_secs(10);
@@ -45,8 +45,8 @@ impl EventKind {
 
     fn events_max(self) -> u32 {
         match self {
-            EventKind::QuorumLeader => QUORUM_LEADER_EVENTS_MAX,
-            _ => EVENTS_MAX,
+            EventKind::QuorumLeader => MAX_QUORUM_LEADER_EVENTS,
+            _ => MAX_EVENTS,
         }
     }
 }
@@ -199,7 +199,7 @@ mod tests {
             );
             logged += u32::from(passed.is_some());
         }
-        assert_eq!(logged, EVENTS_MAX);
+        assert_eq!(logged, MAX_EVENTS);
         // Events of other kinds are still logged.
         assert!(
             limiter
@@ -210,7 +210,7 @@ mod tests {
         let later = start + RATE_LIMIT_INTERVAL;
         assert_eq!(
             limiter.take_suppressed_events(later),
-            [(connection_event(ConnectionErrorKind::InvalidLength, 999), 1000 - EVENTS_MAX)]
+            [(connection_event(ConnectionErrorKind::InvalidLength, 999), 1000 - MAX_EVENTS)]
         );
         assert_eq!(
             limiter.take_suppressed_events(later + RATE_LIMIT_INTERVAL),

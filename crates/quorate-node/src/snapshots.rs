@@ -34,12 +34,12 @@ const CLEAN_INTERVAL: Duration = Duration::from_secs(60);
 const LARGE_CHANGE_RECORDS: i64 = 1500;
 
 /// How long a due snapshot waits for the end of a large change.
-const SNAPSHOT_DELAY_MAX: Duration = Duration::from_secs(1);
+const MAX_SNAPSHOT_DELAY: Duration = Duration::from_secs(1);
 
-/// The delay before the first retry. It doubles up to [`RETRY_DELAY_MAX`], because an attempt may
+/// The delay before the first retry. It doubles up to [`MAX_RETRY_DELAY`], because an attempt may
 /// fill the disk.
-const RETRY_DELAY_MIN: Duration = Duration::from_secs(5);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// When snapshots are written and deleted. The defaults are Kafka's.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -207,7 +207,7 @@ impl SnapshotScheduler {
 
         // The delay needs no timer: the later records lead to another call.
         let since = *self.delayed_since.get_or_insert(now);
-        log_end - end < LARGE_CHANGE_RECORDS || now.since(since) >= SNAPSHOT_DELAY_MAX
+        log_end - end < LARGE_CHANGE_RECORDS || now.since(since) >= MAX_SNAPSHOT_DELAY
     }
 
     /// Starts a snapshot with that content. Returns its first step, or the error of the content.
@@ -257,7 +257,7 @@ impl SnapshotScheduler {
     pub(crate) fn on_snapshot_failed(&mut self, now: MonoTime, error: DiskJobError) {
         let earlier = self.failure.take().map(|failure| failure.backoff);
         if matches!(error, DiskJobError::Storage(_)) {
-            let mut backoff = earlier.unwrap_or(Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX));
+            let mut backoff = earlier.unwrap_or(Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY));
             backoff.on_failure(now);
             self.failure = Some(SnapshotFailure { error, backoff });
         }

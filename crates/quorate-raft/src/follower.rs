@@ -19,7 +19,7 @@ use crate::{DiskOp, Raft, RaftBatch, RaftOutput};
 
 /// Fetched records stay in memory until they are written, so a broker whose disk hangs must stop
 /// fetching.
-const BROKER_PENDING_APPENDS_MAX: usize = 64;
+const MAX_BROKER_PENDING_APPENDS: usize = 64;
 
 impl<P> Raft<P> {
     /// Without a known leader, sends a fetch to a peer that may know it.
@@ -99,7 +99,7 @@ impl<P> Raft<P> {
         // No commit depends on a broker, and it can fetch lost records again. So it does not wait
         // for each append. It waits for a truncation, which is rare: until then its disk has other
         // records at the offsets that it would fetch.
-        !self.log.has_pending_truncation() && self.log.pending_len() < BROKER_PENDING_APPENDS_MAX
+        !self.log.has_pending_truncation() && self.log.pending_len() < MAX_BROKER_PENDING_APPENDS
     }
 
     fn send_fetch(&mut self, peer: Peer) {

@@ -27,7 +27,7 @@ const BUFFER_PATH: &str = "/stream/backup";
 const CHUNK_BYTES: usize = 1024 * 1024;
 
 /// Linux's limit for a chain of symbolic links.
-const LINKS_MAX: usize = 40;
+const MAX_LINKS: usize = 40;
 
 /// The file or the stream that receives a backup.
 #[derive(Debug)]
@@ -167,7 +167,7 @@ impl Stream {
 /// of a process: the holder of that file would not see its replacement.
 fn follow_links(path: &Path) -> io::Result<Option<PathBuf>> {
     let mut path = path.to_owned();
-    for _ in 0..LINKS_MAX {
+    for _ in 0..MAX_LINKS {
         let directory = directory_of(&path);
         let real = fs::canonicalize(directory)?;
         if real.ends_with("fd") && (real.starts_with("/proc") || real.starts_with("/dev")) {

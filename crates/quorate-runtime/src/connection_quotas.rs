@@ -28,7 +28,7 @@ use crate::memory_limit::{ExceededLimit, MemoryAccount, MemoryLimit};
 const BURST_TOLERANCE: Duration = Duration::from_secs(10);
 
 /// The maximum delay of a connection by a rate limit.
-const RATE_DELAY_MAX: Duration = Duration::from_secs(1);
+const MAX_RATE_DELAY: Duration = Duration::from_secs(1);
 
 /// The quotas of a node; clones share them.
 #[derive(Clone)]
@@ -294,13 +294,13 @@ impl RateLimiter {
     /// Counts a connection, and returns how long it is delayed.
     fn next_delay(&mut self, now: MonoTime, max_per_second: u32) -> Duration {
         let Some(interval) = Duration::from_secs(1).checked_div(max_per_second) else {
-            return RATE_DELAY_MAX;
+            return MAX_RATE_DELAY;
         };
         self.theoretical_arrival =
-            self.theoretical_arrival.max(now).min(now + BURST_TOLERANCE + RATE_DELAY_MAX)
+            self.theoretical_arrival.max(now).min(now + BURST_TOLERANCE + MAX_RATE_DELAY)
                 + interval;
         let delay = self.theoretical_arrival.since(now).saturating_sub(BURST_TOLERANCE);
-        delay.min(RATE_DELAY_MAX)
+        delay.min(MAX_RATE_DELAY)
     }
 }
 
@@ -454,11 +454,11 @@ mod tests {
         assert_eq!(millis, [500, 1000]);
         // The delay has a maximum, and decreases with time.
         for _ in 0..100 {
-            assert!(limiter.next_delay(start, 2) <= RATE_DELAY_MAX);
+            assert!(limiter.next_delay(start, 2) <= MAX_RATE_DELAY);
         }
         let later = start + Duration::from_secs(30);
         assert!(limiter.next_delay(later, 2).is_zero());
-        assert_eq!(limiter.next_delay(later, 0), RATE_DELAY_MAX);
+        assert_eq!(limiter.next_delay(later, 0), MAX_RATE_DELAY);
         assert!((0..1000).all(|_| limiter.next_delay(later, u32::MAX).is_zero()));
     }
 }

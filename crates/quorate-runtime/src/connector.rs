@@ -21,7 +21,7 @@ use crate::tls::{KeyStore, TlsError, TlsOptions, trust_from_pem};
 
 /// The maximum number of simultaneous lookups of host names that clients have sent. Each occupies a
 /// thread until the system's resolver returns, which may be long after the timeout.
-const DNS_LOOKUPS_MAX: usize = 8;
+const MAX_DNS_LOOKUPS: usize = 8;
 
 /// The timeout for the lookups of one request. Host names without a result count as unknown. A
 /// silent name server delays each lookup by 5 s.
@@ -31,7 +31,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// A probe tries at most this many IP addresses of a host.
-const PROBED_ADDRESSES_MAX: usize = 4;
+const MAX_PROBED_ADDRESSES: usize = 4;
 
 /// How connections to other nodes are encrypted and authenticated. The default is plaintext without
 /// a login.
@@ -105,8 +105,8 @@ impl Connector {
         Connector {
             context,
             tls,
-            dns_lookups: Arc::new(Semaphore::new(DNS_LOOKUPS_MAX)),
-            probe_lookups: Arc::new(Semaphore::new(DNS_LOOKUPS_MAX)),
+            dns_lookups: Arc::new(Semaphore::new(MAX_DNS_LOOKUPS)),
+            probe_lookups: Arc::new(Semaphore::new(MAX_DNS_LOOKUPS)),
             host_monitor: None,
         }
     }
@@ -233,7 +233,7 @@ impl Connector {
 /// that stays empty.
 async fn probe_addresses(addresses: &[IpAddr], port: u16) -> ProbeResult {
     let mut refusals = 0;
-    for ip in addresses.iter().take(PROBED_ADDRESSES_MAX) {
+    for ip in addresses.iter().take(MAX_PROBED_ADDRESSES) {
         let connecting = TcpStream::connect(SocketAddr::new(*ip, port));
         match tokio::time::timeout(PROBE_TIMEOUT, connecting).await {
             Ok(Ok(_)) => return ProbeResult::Accepted(Address::new(ip.to_string(), port)),

@@ -31,10 +31,10 @@ use crate::slow_rounds::SlowRounds;
 
 /// The maximum number of inputs in a round. They share one sync of the log, but wait for each
 /// other.
-const ROUND_INPUTS_MAX: usize = 4096;
+const MAX_ROUND_INPUTS: usize = 4096;
 
 /// The time limit for handling the inputs of a round.
-const ROUND_TIME_MAX: Duration = Duration::from_millis(5);
+const MAX_ROUND_TIME: Duration = Duration::from_millis(5);
 
 /// The maximum wait for an input if the node has no deadline.
 const IDLE_WAIT: Duration = Duration::from_secs(3600);
@@ -127,7 +127,7 @@ impl<N: Node> EventLoop<N> {
         start: MonoTime,
         mut first: Option<EventLoopMessage>,
     ) -> Result<(), CrashRequested> {
-        for _ in 0..ROUND_INPUTS_MAX {
+        for _ in 0..MAX_ROUND_INPUTS {
             while let Some(message) = first.take().or_else(|| self.messages.try_recv().ok()) {
                 self.handle_message(message)?;
             }
@@ -146,7 +146,7 @@ impl<N: Node> EventLoop<N> {
                 self.slow_rounds.record_part(now.since(began), || format!("the request {api}"));
             }
 
-            if now.since(start) >= ROUND_TIME_MAX {
+            if now.since(start) >= MAX_ROUND_TIME {
                 break;
             }
         }

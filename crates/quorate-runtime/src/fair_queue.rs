@@ -1,13 +1,13 @@
 //! A queue that takes one item of each key in turn, so that a flood under one key delays the others
 //! by one item and not by the whole flood. Items of one key keep their order.
 //!
-//! Keys whose next item is urgent go first. After [`URGENT_STREAK_MAX`] urgent items one of the
+//! Keys whose next item is urgent go first. After [`MAX_URGENT_STREAK`] urgent items one of the
 //! other keys gets its turn, so that a flood of urgent items does not block the others.
 
 use std::collections::{BTreeMap, VecDeque};
 
 /// The maximum number of urgent items in a row, if other items wait.
-const URGENT_STREAK_MAX: usize = 16;
+const MAX_URGENT_STREAK: usize = 16;
 
 #[derive(Debug)]
 pub(crate) struct FairQueue<K, T> {
@@ -46,7 +46,7 @@ impl<K: Copy + Ord, T> FairQueue<K, T> {
 
     /// Takes the next item of the key whose turn it is.
     pub(crate) fn pop(&mut self) -> Option<T> {
-        let takes_urgent = self.urgent_streak < URGENT_STREAK_MAX || self.normal_keys.is_empty();
+        let takes_urgent = self.urgent_streak < MAX_URGENT_STREAK || self.normal_keys.is_empty();
         let key = if takes_urgent && let Some(key) = self.urgent_keys.pop_front() {
             self.urgent_streak += 1;
             key

@@ -9,10 +9,10 @@ use std::io;
 use bytes::{Buf, Bytes, BytesMut};
 
 /// Frames up to this size are copied out of the buffer. Larger ones take it with them.
-const COPY_BYTES_MAX: usize = 32 * 1024;
+const MAX_COPY_BYTES: usize = 32 * 1024;
 
 /// The most bytes of one read. They count towards the memory limit only afterwards.
-const READ_BYTES_MAX: usize = 512 * 1024;
+const MAX_READ_BYTES: usize = 512 * 1024;
 
 /// The size of the next read: the rest of the current frame, but at most three times the received
 /// part.
@@ -22,7 +22,7 @@ pub(crate) fn bytes_to_reserve(buffer: &BytesMut) -> usize {
         .first_chunk::<4>()
         .map_or(0, |prefix| usize::try_from(i32::from_be_bytes(*prefix)).unwrap_or(0));
     let missing = (4 + announced).saturating_sub(buffer.len());
-    missing.min(3 * buffer.len()).clamp(MIN, READ_BYTES_MAX)
+    missing.min(3 * buffer.len()).clamp(MIN, MAX_READ_BYTES)
 }
 
 /// The next frame, if all of it was received.
@@ -60,7 +60,7 @@ pub(crate) fn next_frame(buffer: &mut BytesMut, max_bytes: usize) -> io::Result<
     };
 
     let end = 4 + frame.len();
-    if frame.len() <= COPY_BYTES_MAX {
+    if frame.len() <= MAX_COPY_BYTES {
         let frame = Bytes::copy_from_slice(frame);
         buffer.advance(end);
         return Ok(Some(frame));

@@ -15,7 +15,7 @@ use crate::clock::Clock;
 use crate::connection::{EncryptedStream, set_nodelay};
 use crate::frame_buffer::{bytes_to_reserve, next_frame, peek_frame};
 use crate::memory_limit::{MemoryAccount, MemoryLimit};
-use crate::request_memory::{MemoryPool, SMALL_REQUEST_BYTES_MAX};
+use crate::request_memory::{MAX_SMALL_REQUEST_BYTES, MemoryPool};
 use crate::tls::ServerTls;
 
 /// The memory that the [`FramedStream`]s of a broker share.
@@ -55,7 +55,7 @@ impl StreamMemory {
     /// none.
     async fn reserve(&self, request: &[u8], can_replicate: bool) -> Option<OwnedSemaphorePermit> {
         let pool = match api_of_request(request) {
-            _ if request.len() <= SMALL_REQUEST_BYTES_MAX => return None,
+            _ if request.len() <= MAX_SMALL_REQUEST_BYTES => return None,
             Some(ApiKey::Produce) => &self.produce,
             Some(ApiKey::Fetch) if can_replicate => &self.follower_fetch,
             Some(ApiKey::Fetch) => &self.consumer_fetch,

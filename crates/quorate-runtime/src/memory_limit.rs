@@ -17,7 +17,7 @@ use quorate_types::MonoTime;
 use tokio::sync::Notify;
 
 use crate::clock::Clock;
-use crate::request_memory::SMALL_REQUEST_BYTES_MAX;
+use crate::request_memory::MAX_SMALL_REQUEST_BYTES;
 
 /// So many transferred bytes are progress. If each byte counted, a peer could hold its memory with
 /// a trickle, and healthy peers would be closed in its place.
@@ -179,7 +179,7 @@ impl MemoryAccount {
     /// With many busy connections, all others could fill their buffers before a closed one has
     /// dropped its own.
     pub(crate) async fn wait_for_room(&self, received_bytes: usize) {
-        if received_bytes <= SMALL_REQUEST_BYTES_MAX {
+        if received_bytes <= MAX_SMALL_REQUEST_BYTES {
             return;
         }
         loop {

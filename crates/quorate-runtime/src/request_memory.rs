@@ -17,10 +17,10 @@ use quorate_protocol::messages::ApiKey;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The size up to which a request is small. Small requests do not wait behind large ones.
-pub(crate) const SMALL_REQUEST_BYTES_MAX: usize = 8 * 1024;
+pub(crate) const MAX_SMALL_REQUEST_BYTES: usize = 8 * 1024;
 
 /// A smaller request counts like this many bytes, for its entries in the queues.
-const REQUEST_COST_MIN: usize = 1024;
+const MIN_REQUEST_COST: usize = 1024;
 
 /// An amount of memory that requests reserve in the order of their arrival.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ pub(crate) struct MemoryPool {
 
 impl MemoryPool {
     pub(crate) fn new(bytes: usize) -> MemoryPool {
-        let bytes = bytes.clamp(2 * REQUEST_COST_MIN, 1 << 28);
+        let bytes = bytes.clamp(2 * MIN_REQUEST_COST, 1 << 28);
 
         // A request that needed the whole pool would wait for the slowest of the others, and hold
         // up all behind it.
@@ -40,7 +40,7 @@ impl MemoryPool {
 
     /// Waits until there is room for a request of that size. It counts until the result is dropped.
     pub(crate) async fn reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        let cost = bytes.clamp(REQUEST_COST_MIN, self.cost_max) as u32;
+        let cost = bytes.clamp(MIN_REQUEST_COST, self.cost_max) as u32;
 
         // An await would use up the task's budget, and so split the requests that have arrived
         // together.
@@ -88,7 +88,7 @@ impl RequestMemory {
             {
                 &self.brokers
             }
-            _ if frame.len() > SMALL_REQUEST_BYTES_MAX => &self.large,
+            _ if frame.len() > MAX_SMALL_REQUEST_BYTES => &self.large,
             Some(
                 ApiKey::ApiVersions
                 | ApiKey::SaslHandshake

@@ -18,10 +18,10 @@ use quorate_types::ScramCredential;
 use crate::{Credentials, ScramHash};
 
 /// The maximum number of iterations that the client accepts. Kafka stores no credentials with more.
-const ITERATIONS_MAX: i32 = 16_384;
+const MAX_ITERATIONS: i32 = 16_384;
 
 /// The minimum number of iterations of a credential.
-const ITERATIONS_MIN: i32 = 4096;
+const MIN_ITERATIONS: i32 = 4096;
 
 /// Compares two keys in a time that does not depend on the difference.
 pub(crate) fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
@@ -121,7 +121,7 @@ impl ScramServer {
         credential: &ScramCredential,
         nonce: &str,
     ) -> Option<ScramServer> {
-        if credential.iterations < ITERATIONS_MIN {
+        if credential.iterations < MIN_ITERATIONS {
             return None;
         }
         let nonce = format!("{}{nonce}", first.nonce);
@@ -220,7 +220,7 @@ impl ScramClient {
         // The server's nonce must extend the client's, or the exchange could be a replay (RFC 5802,
         // section 5.1). The server chooses the iterations, so their limit bounds the client's work.
         let is_valid_nonce = nonce.starts_with(&self.nonce) && is_printable(nonce);
-        if !is_valid_nonce || !(1..=ITERATIONS_MAX).contains(&iterations) {
+        if !is_valid_nonce || !(1..=MAX_ITERATIONS).contains(&iterations) {
             return None;
         }
 

@@ -27,10 +27,10 @@ use crate::scram::{ClientFirstMessage, ScramServer};
 use crate::{Mechanism, Nonces, SaslConfig, ScramHash, plain};
 
 /// The minimum time between two re-authentications.
-const REAUTHENTICATION_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const MIN_REAUTHENTICATION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The requests of a login have no arrays. While a login is renewed, frames can have any size.
-const ENTRIES_MAX: usize = 100;
+const MAX_ENTRIES: usize = 100;
 
 /// What to do after a frame.
 #[derive(Debug, PartialEq, Eq)]
@@ -219,7 +219,7 @@ impl SaslServer {
 
     /// Processes a frame in the state `Initial`.
     fn handle_initial_frame(&mut self, frame: &Bytes, config: &SaslConfig) -> AuthOutcome {
-        let mut reader = Reader::from_shared(frame).with_max_entries(ENTRIES_MAX);
+        let mut reader = Reader::from_shared(frame).with_max_entries(MAX_ENTRIES);
         let Ok(header) = RequestHeader::read_from(&mut reader) else {
             return close_outcome("a malformed request header");
         };
@@ -247,13 +247,13 @@ impl SaslServer {
             return AuthOutcome::Request;
         };
 
-        let mut reader = Reader::from_shared(frame).with_max_entries(ENTRIES_MAX);
+        let mut reader = Reader::from_shared(frame).with_max_entries(MAX_ENTRIES);
         let header = RequestHeader::read_from(&mut reader).ok();
         let handshake =
             header.filter(|header| ApiKey::from_code(header.api_key) == ApiKey::SaslHandshake);
         let may_reauthenticate = self
             .last_reauthentication
-            .is_none_or(|last| last + REAUTHENTICATION_INTERVAL_MIN <= now);
+            .is_none_or(|last| last + MIN_REAUTHENTICATION_INTERVAL <= now);
 
         match handshake {
             Some(header) if may_reauthenticate => {
@@ -467,7 +467,7 @@ fn decode_message(
         return Ok((None, frame.clone()));
     }
 
-    let mut reader = Reader::from_shared(frame).with_max_entries(ENTRIES_MAX);
+    let mut reader = Reader::from_shared(frame).with_max_entries(MAX_ENTRIES);
     let Ok(header) = RequestHeader::read_from(&mut reader) else {
         return Err(Box::new(close_outcome("a malformed request header")));
     };

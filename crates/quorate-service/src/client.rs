@@ -24,7 +24,7 @@ use crate::completed_requests::ServiceRequestId;
 use crate::state_machine::{EncodingError, StateMachine};
 
 /// How long a request is retried by default, and at most.
-pub(crate) const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(30);
+pub(crate) const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// After this time without a response the client tries another node, and earlier if its timeout is
 /// short.
@@ -32,7 +32,7 @@ pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The requests that a client sends at a time. Further ones wait in the client: in a socket their
 /// attempts would time out, and the retries would add to the load.
-pub(crate) const IN_FLIGHT_REQUESTS_MAX: usize = 512;
+pub(crate) const MAX_IN_FLIGHT_REQUESTS: usize = 512;
 
 /// The pause between two attempts.
 pub(crate) const RETRY_BACKOFF: Duration = Duration::from_millis(10);
@@ -137,7 +137,7 @@ impl<S: StateMachine> Client<S> {
         let config = connection_config(&ClientSecurity::default());
         Client {
             connections: Arc::new(ClientConnections::new(addresses.collect(), config)),
-            timeout: REQUEST_TIMEOUT_MAX,
+            timeout: MAX_REQUEST_TIMEOUT,
             service: PhantomData,
         }
     }
@@ -179,7 +179,7 @@ impl<S: StateMachine> Client<S> {
     /// request was sent twice or has an [id of yours](Self::submit_with_id).
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Client<S> {
-        let timeout = timeout.min(REQUEST_TIMEOUT_MAX);
+        let timeout = timeout.min(MAX_REQUEST_TIMEOUT);
         Client { timeout, ..self }
     }
 

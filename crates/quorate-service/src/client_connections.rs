@@ -19,7 +19,7 @@ use quorate_types::ErrorCode;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::timeout;
 
-use crate::client::{ATTEMPT_TIMEOUT, IN_FLIGHT_REQUESTS_MAX};
+use crate::client::{ATTEMPT_TIMEOUT, MAX_IN_FLIGHT_REQUESTS};
 use crate::client_request::{ClientRequest, is_forwarded, request_envelope};
 
 /// The client looks for the leader after this many forwarded requests.
@@ -50,7 +50,7 @@ impl ClientConnections {
             addresses,
             first_node: AtomicUsize::new(0),
             forwarded_request_count: AtomicUsize::new(0),
-            request_permits: Semaphore::new(IN_FLIGHT_REQUESTS_MAX),
+            request_permits: Semaphore::new(MAX_IN_FLIGHT_REQUESTS),
         }
     }
 

@@ -14,7 +14,7 @@ use quorate_protocol::extensions::{
 use quorate_protocol::messages::{EnvelopeRequest, EnvelopeResponse};
 use quorate_types::{Epoch, ErrorCode, Offset, Uuid};
 
-use crate::client::{ATTEMPT_TIMEOUT, REQUEST_TIMEOUT_MAX, RequestError};
+use crate::client::{ATTEMPT_TIMEOUT, MAX_REQUEST_TIMEOUT, RequestError};
 use crate::completed_requests::ServiceRequestId;
 
 /// The largest request, as the service has encoded it.
@@ -24,10 +24,10 @@ pub(crate) const MAX_REQUEST_BYTES: usize = 8 * 1024 * 1024;
 const SUBMIT_OVERHEAD_BYTES: usize = 33;
 
 /// The unknown tagged fields that a request may have. Each costs time on the event loop.
-const UNKNOWN_TAGS_MAX: usize = 100;
+const MAX_UNKNOWN_TAGS: usize = 100;
 
 /// The largest response. A node that forwards it accepts frames of 32 MiB.
-pub(crate) const RESPONSE_BYTES_MAX: usize = 30 * 1024 * 1024;
+pub(crate) const MAX_RESPONSE_BYTES: usize = 30 * 1024 * 1024;
 
 /// The error code of [`RequestError::ResponseLost`].
 pub(crate) const RESPONSE_LOST: ErrorCode = ErrorCode::DuplicateSequenceNumber;
@@ -88,7 +88,7 @@ impl ClientRequest {
     /// `None` if the request is malformed.
     pub(crate) fn decode(bytes: Bytes) -> Option<ClientRequest> {
         let mut reader =
-            Reader::from_shared(&bytes).share_all_bytes().with_max_entries(UNKNOWN_TAGS_MAX);
+            Reader::from_shared(&bytes).share_all_bytes().with_max_entries(MAX_UNKNOWN_TAGS);
         let data = ServiceRequestData::decode(0, &mut reader).ok()?;
 
         match data.kind {
@@ -344,7 +344,7 @@ pub(crate) fn attempt_timeout(envelope: &EnvelopeRequest) -> Duration {
 /// for the way to the client. Requests of all clients share the connection to the leader, and a
 /// timeout closes it, so no client may choose a very short or long one.
 pub(crate) fn forward_timeout(attempt_timeout: Duration) -> Duration {
-    attempt_timeout.clamp(ATTEMPT_TIMEOUT, REQUEST_TIMEOUT_MAX) * 2 / 3
+    attempt_timeout.clamp(ATTEMPT_TIMEOUT, MAX_REQUEST_TIMEOUT) * 2 / 3
 }
 
 /// The deployment of the node that has forwarded a request.

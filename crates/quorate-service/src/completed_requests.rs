@@ -25,13 +25,13 @@ use quorate_types::MonoTime;
 use serde::{Deserialize, Serialize};
 
 /// At least this many requests are remembered, and all of the last [`RETENTION_MS`].
-const REQUESTS_MIN: u64 = 100_000;
+const MIN_REQUESTS: u64 = 100_000;
 
 /// Longer than clients retry a request.
 const RETENTION_MS: i64 = 60_000;
 
 /// Older responses are dropped if all of them have more bytes.
-const TOTAL_RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
+const MAX_TOTAL_RESPONSE_BYTES: usize = 256 * 1024 * 1024;
 
 /// A chunk is full with this many requests, or this many bytes of responses.
 const CHUNK_REQUESTS: usize = 128;
@@ -39,7 +39,7 @@ const CHUNK_RESPONSE_BYTES: usize = 16 * 1024;
 
 /// A new request lets at most this many chunks be forgotten, so the first one after a quiet time
 /// does not free all.
-const FORGOTTEN_CHUNKS_MAX: usize = 64;
+const MAX_FORGOTTEN_CHUNKS: usize = 64;
 
 /// The requests in one table of the index: as many as fit in 2^19 buckets.
 const TABLE_REQUESTS: u64 = 7 << 16;
@@ -287,12 +287,12 @@ impl CompletedRequests {
 
     fn forget_old_requests(&mut self, now_ms: i64) {
         let is_old = |entry: &ChunkEntry| now_ms.saturating_sub(entry.at_ms) > RETENTION_MS;
-        for _ in 0..FORGOTTEN_CHUNKS_MAX {
+        for _ in 0..MAX_FORGOTTEN_CHUNKS {
             let Some(&(start, ref chunk)) = self.full_chunks.get_min() else {
                 return;
             };
             let later_count = self.end() - start - chunk.entries.len() as u64;
-            if later_count < REQUESTS_MIN || !chunk.entries.iter().rev().all(is_old) {
+            if later_count < MIN_REQUESTS || !chunk.entries.iter().rev().all(is_old) {
                 return;
             }
 
@@ -305,7 +305,7 @@ impl CompletedRequests {
     }
 
     fn drop_old_responses(&mut self) {
-        while self.response_bytes > TOTAL_RESPONSE_BYTES_MAX
+        while self.response_bytes > MAX_TOTAL_RESPONSE_BYTES
             && let Some((start, chunk)) = self.full_chunks.get_next_mut(&self.first_with_response)
         {
             self.first_with_response = start + 1;
@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn old_requests_are_forgotten_if_there_are_many() {
         let mut completed = CompletedRequests::default();
-        let old = REQUESTS_MIN + 1000;
+        let old = MIN_REQUESTS + 1000;
         let new = CHUNK_REQUESTS as u64;
         for id in 0..old {
             completed.add(ServiceRequestId(id.into()), &response(id), 0);
@@ -354,20 +354,20 @@ mod tests {
             completed.add(ServiceRequestId(id.into()), &response(id), RETENTION_MS + 1);
         }
         assert_eq!(get(&completed, 0), None);
-        let oldest_promised = old + new - REQUESTS_MIN;
+        let oldest_promised = old + new - MIN_REQUESTS;
         assert_eq!(get(&completed, oldest_promised), Some(response(oldest_promised)));
-        assert!(completed.into_iter().count() < REQUESTS_MIN as usize + 2 * CHUNK_REQUESTS);
+        assert!(completed.into_iter().count() < MIN_REQUESTS as usize + 2 * CHUNK_REQUESTS);
     }
 
     #[test]
     fn the_index_finds_what_is_remembered_and_does_not_grow_beyond_it() {
         let mut completed = CompletedRequests::default();
-        let count = TABLE_REQUESTS + REQUESTS_MIN + 1000;
+        let count = TABLE_REQUESTS + MIN_REQUESTS + 1000;
         for id in 0..count {
             let request = ServiceRequestId(id.into());
             completed.add(request, &response(id), id as i64);
             if id % 1000 == 0 {
-                for id in [id.saturating_sub(REQUESTS_MIN - 1), id] {
+                for id in [id.saturating_sub(MIN_REQUESTS - 1), id] {
                     assert_eq!(get(&completed, id), Some(response(id)));
                 }
                 assert_eq!(get(&completed, id + 1), None);
@@ -393,12 +393,12 @@ mod tests {
     #[test]
     fn after_a_quiet_time_each_request_forgets_a_limited_number() {
         let mut completed = CompletedRequests::default();
-        for id in 0..2 * REQUESTS_MIN {
+        for id in 0..2 * MIN_REQUESTS {
             completed.add(ServiceRequestId(id.into()), &response(id), 0);
         }
         for count in 1..=3 {
             completed.add(ServiceRequestId::random(), &response(0), RETENTION_MS + 1);
-            assert_eq!(completed.start(), (count * FORGOTTEN_CHUNKS_MAX * CHUNK_REQUESTS) as u64);
+            assert_eq!(completed.start(), (count * MAX_FORGOTTEN_CHUNKS * CHUNK_REQUESTS) as u64);
         }
     }
 
@@ -444,13 +444,13 @@ mod tests {
     #[test]
     fn large_responses_are_dropped_early_but_their_requests_are_remembered() {
         let mut completed = CompletedRequests::default();
-        let response = Completion::Response(b"x".repeat(TOTAL_RESPONSE_BYTES_MAX / 4).into());
+        let response = Completion::Response(b"x".repeat(MAX_TOTAL_RESPONSE_BYTES / 4).into());
         for id in 0..6 {
             completed.add(ServiceRequestId(id), &response, 0);
         }
         let is_dropped = |id| get(&completed, id) == Some(Completion::ResponseDropped);
         assert_eq!([0, 1, 2].map(is_dropped), [true, true, false]);
-        assert_eq!(completed.response_bytes, TOTAL_RESPONSE_BYTES_MAX);
+        assert_eq!(completed.response_bytes, MAX_TOTAL_RESPONSE_BYTES);
         assert_eq!(completed.into_iter().count(), 6);
     }
 }

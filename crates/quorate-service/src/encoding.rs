@@ -29,7 +29,7 @@ use crate::state_machine::{
 const TARGET_BATCH_BYTES: usize = 256 * 1024;
 
 /// The largest initial capacity for the records of a batch, whose header may claim any number.
-const INITIAL_RECORDS_MAX: usize = 4096;
+const MAX_INITIAL_RECORDS: usize = 4096;
 
 impl<S: StateMachine> Codec for ServiceController<S> {
     type Handler = ServiceController<S>;
@@ -235,7 +235,7 @@ pub(crate) fn log_records(
 }
 
 pub(crate) fn decode_records(batch: &BatchView) -> Result<Vec<LogRecord>, CodecError> {
-    let mut records = Vec::with_capacity(batch.record_count().min(INITIAL_RECORDS_MAX));
+    let mut records = Vec::with_capacity(batch.record_count().min(MAX_INITIAL_RECORDS));
     for record in log_records(batch) {
         records.push(record?);
     }

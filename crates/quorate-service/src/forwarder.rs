@@ -15,10 +15,10 @@ use quorate_types::{ErrorCode, MonoTime};
 use crate::client_request::{mark_as_forwarded, response_envelope};
 
 /// No further request is sent while those without a response have this size.
-const IN_FLIGHT_BYTES_MAX: usize = 8 * 1024 * 1024;
+const MAX_IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
 
 /// A smaller request counts like this, which limits their number.
-const REQUEST_BYTES_MIN: usize = 4 * 1024;
+const MIN_REQUEST_BYTES: usize = 4 * 1024;
 
 struct QueuedRequest {
     id: u64,
@@ -66,10 +66,10 @@ impl RequestForwarder {
                 return Some((refused.id, response_envelope(Err(ErrorCode::NotController))));
             };
 
-            while self.in_flight_bytes < IN_FLIGHT_BYTES_MAX
+            while self.in_flight_bytes < MAX_IN_FLIGHT_BYTES
                 && let Some(QueuedRequest { id, envelope, timeout }) = self.queue.pop_front()
             {
-                let bytes = envelope.request_data.len().max(REQUEST_BYTES_MIN);
+                let bytes = envelope.request_data.len().max(MIN_REQUEST_BYTES);
                 self.in_flight.insert(id, bytes);
                 self.in_flight_bytes += bytes;
                 self.pool.send_request(now, &leader, id, envelope.into(), timeout);

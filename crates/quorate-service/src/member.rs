@@ -27,7 +27,7 @@ use quorate_raft::{PersistentState, PersistentStateError, ReadId};
 use quorate_types::{Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, Uuid};
 use tokio::sync::watch;
 
-use crate::client::REQUEST_TIMEOUT_MAX;
+use crate::client::MAX_REQUEST_TIMEOUT;
 use crate::client_request::{self, ClientRequest, RequestOrigin};
 use crate::event_log::log_if_slow;
 use crate::forwarder::RequestForwarder;
@@ -62,11 +62,11 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The requests in one round of the engine. A round costs no copy of the state, so it can be short:
 /// the followers then write its records while the leader handles the next requests.
-const ROUND_REQUESTS_MAX: usize = 32;
+const MAX_ROUND_REQUESTS: usize = 32;
 
 /// The tagged fields and the elements of arrays in a frame. A request of Raft has a few for each
 /// voter.
-const REQUEST_ENTRIES_MAX: usize = 1000;
+const MAX_REQUEST_ENTRIES: usize = 1000;
 
 /// A node of a service.
 pub(crate) struct ServiceMember<S: StateMachine> {
@@ -115,7 +115,7 @@ impl<S: StateMachine> ServiceMember<S> {
         let NodeConfig { service, quorum, mut rng, dropper, on_handled, .. } = config;
         let controller = ServiceController { service, dropper, on_handled };
         let mut engine = EngineConfig::default();
-        engine.max_round_commands = ROUND_REQUESTS_MAX;
+        engine.max_round_commands = MAX_ROUND_REQUESTS;
         let client_id = quorum.raft.local.id.to_string();
         let backoff = quorum.raft.retry_backoff;
 
@@ -175,7 +175,7 @@ impl<S: StateMachine> ServiceMember<S> {
         };
 
         let mut reader =
-            Reader::from_shared(frame).share_all_bytes().with_max_entries(REQUEST_ENTRIES_MAX);
+            Reader::from_shared(frame).share_all_bytes().with_max_entries(MAX_REQUEST_ENTRIES);
         let Ok(header) = RequestHeader::read_from(&mut reader) else {
             return self.connections.close_connection(conn);
         };
@@ -269,7 +269,7 @@ impl<S: StateMachine> ServiceMember<S> {
                 let request = Command { id, request, is_retry, max_epoch };
                 // A retry that waits for longer than its client could find its first attempt
                 // forgotten.
-                let expires_at = now.mono + REQUEST_TIMEOUT_MAX;
+                let expires_at = now.mono + MAX_REQUEST_TIMEOUT;
                 self.replica.engine.submit(command, Priority::Admin, request, Some(expires_at));
             }
             Some(ClientRequest::Read) => match self.replica.quorum.begin_linearizable_read(now) {

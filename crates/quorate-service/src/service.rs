@@ -26,7 +26,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The limit of that wait. A node that is stuck still receives the responses to the requests that
 /// it forwards.
-const READ_TIME_MAX: Duration = Duration::from_secs(600);
+const MAX_READ_TIME: Duration = Duration::from_secs(600);
 
 /// A committed state of a service, and its position in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -146,7 +146,7 @@ impl<S: StateMachine> RunningService<S> {
             states.wait_for(|committed| committed.has_caught_up && committed.end.offset.0 >= end);
         let waiting =
             self.node.response_progress().timeout(Instant::now(), READ_TIMEOUT, caught_up);
-        let outcome = timeout(READ_TIME_MAX, waiting).await;
+        let outcome = timeout(MAX_READ_TIME, waiting).await;
         match outcome {
             Ok(Ok(Ok(committed))) => Ok(read(&committed)),
             _ => Err(RequestError::NodeBehind),

@@ -22,7 +22,7 @@ use quorate_types::{NodeId, ReplicaKey};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::client::{Client, IN_FLIGHT_REQUESTS_MAX, connection_config};
+use crate::client::{Client, MAX_IN_FLIGHT_REQUESTS, connection_config};
 use crate::directory::{new_cluster_id, node_directory};
 use crate::leadership::Leadership;
 use crate::member::NodeConfig;
@@ -205,12 +205,12 @@ fn start_http_server(address: &str) -> Result<HttpServer, StartError> {
 fn limits() -> Limits {
     let mut limits = Limits::default();
     // All tasks of a client share one connection.
-    limits.max_in_flight_per_connection = IN_FLIGHT_REQUESTS_MAX;
+    limits.max_in_flight_per_connection = MAX_IN_FLIGHT_REQUESTS;
     // A connection that exceeds the memory is closed, and the responses to its retried requests are
     // written to the log. So it has few requests in flight until its responses prove small, and
     // room if they suddenly grow.
     limits.initial_response_bytes = Some(2 * 1024 * 1024);
-    limits.max_memory_bytes = IN_FLIGHT_REQUESTS_MAX * 256 * 1024;
+    limits.max_memory_bytes = MAX_IN_FLIGHT_REQUESTS * 256 * 1024;
     limits.max_frame_bytes = 32 * 1024 * 1024;
     limits
 }

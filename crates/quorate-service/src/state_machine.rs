@@ -10,7 +10,7 @@ use quorate_types::{Epoch, ErrorCode, MonoTime, Offset, catch_panic};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::client_request::{self, RESPONSE_BYTES_MAX, RESPONSE_LOST};
+use crate::client_request::{self, MAX_RESPONSE_BYTES, RESPONSE_LOST};
 use crate::completed_requests::{CompletedRequests, Completion, ServiceClock, ServiceRequestId};
 use crate::encoding::apply_change;
 use crate::event_log::log_if_slow;
@@ -19,7 +19,7 @@ use crate::state_versions::{SpeculativeState, StateVersion};
 
 /// A larger response to a request without records is not written to the log. A retry computes it
 /// again.
-const STORED_READ_RESPONSE_BYTES_MAX: usize = 1024 * 1024;
+const MAX_STORED_READ_RESPONSE_BYTES: usize = 1024 * 1024;
 
 /// About the memory that a waiting response takes besides its bytes.
 const RESPONSE_OVERHEAD_BYTES: usize = 128;
@@ -509,7 +509,7 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
         // A request without an effect need not be remembered, unless another attempt may still
         // arrive: that must not take effect after this response.
         if has_effect || (command.is_retry && !is_completed) {
-            let is_stored = has_effect || response.len() <= STORED_READ_RESPONSE_BYTES_MAX;
+            let is_stored = has_effect || response.len() <= MAX_STORED_READ_RESPONSE_BYTES;
             let completion = if is_stored {
                 Completion::Response(response.clone())
             } else {
@@ -520,7 +520,7 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
         }
 
         // With records such a response does not fit their batch, so the engine drops them.
-        if response.len() > RESPONSE_BYTES_MAX {
+        if response.len() > MAX_RESPONSE_BYTES {
             return Ok(Err(ErrorCode::MessageTooLarge));
         }
         Ok(Ok(response))

@@ -34,7 +34,7 @@ use crate::state_machine::StateMachine;
 
 /// A commit with more records is applied to a clone, so that readers wait for a few milliseconds at
 /// most.
-const IN_PLACE_RECORDS_MAX: usize = 1000;
+const MAX_IN_PLACE_RECORDS: usize = 1000;
 
 /// The size of an allocation for small records and responses.
 const BUFFER_BYTES: usize = 32 * 1024;
@@ -86,7 +86,7 @@ impl<S: StateMachine> StateVersion<S> {
 
     /// The state of this version, if it has too many new records to commit them in place.
     pub(crate) fn prepare_commit(&self) -> Result<Option<S::State>, StateError> {
-        let is_large = self.count_after(&self.base.lock()) > IN_PLACE_RECORDS_MAX;
+        let is_large = self.count_after(&self.base.lock()) > MAX_IN_PLACE_RECORDS;
         is_large.then(|| self.try_to_state()).transpose()
     }
 
@@ -267,7 +267,7 @@ mod tests {
 
     #[test]
     fn a_commit_of_any_size_keeps_the_later_records() {
-        for count in [1, IN_PLACE_RECORDS_MAX + 1] {
+        for count in [1, MAX_IN_PLACE_RECORDS + 1] {
             let committed = with_records(&StateVersion::new(Vec::new()), 0..count);
             let next = with_records(&committed, [count]);
             committed.commit(committed.prepare_commit()).unwrap();

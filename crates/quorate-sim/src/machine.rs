@@ -22,7 +22,7 @@ use crate::reference_log::LogReadError;
 pub const DIRECTORY: &str = "/data";
 
 /// How long the runtime handles inputs before it drives a node.
-const ROUND_TIME_MAX: Duration = Duration::from_millis(5);
+const MAX_ROUND_TIME: Duration = Duration::from_millis(5);
 
 /// What a machine runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -211,7 +211,7 @@ impl<P: Process> Machine<P> {
         let Some(process) = &mut self.process else {
             return;
         };
-        while self.input_cpu_time < ROUND_TIME_MAX
+        while self.input_cpu_time < MAX_ROUND_TIME
             && let Some(input) = self.pending_inputs.pop_front()
         {
             if let NodeInput::Frame { .. } = input {

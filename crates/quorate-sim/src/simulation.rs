@@ -34,7 +34,7 @@ pub(crate) const FIRST_WALL_MS: i64 = 1_700_000_000_000;
 const RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// How often a node may have a deadline that has already passed, at the same time.
-const ITERATIONS_WITHOUT_PROGRESS_MAX: u32 = 2_000;
+const MAX_ITERATIONS_WITHOUT_PROGRESS: u32 = 2_000;
 
 /// How long things take.
 #[derive(Debug, Clone, Copy)]
@@ -453,7 +453,7 @@ impl<C: SimulatedCluster> Simulation<C> {
             machine.iterations_without_progress = 0;
         } else {
             machine.iterations_without_progress += 1;
-            if machine.iterations_without_progress > ITERATIONS_WITHOUT_PROGRESS_MAX {
+            if machine.iterations_without_progress > MAX_ITERATIONS_WITHOUT_PROGRESS {
                 let detail =
                     format!("{id} has a deadline in the past again and again at {}", self.now.0);
                 return Err(InvariantViolation::new("no node loops without progress", detail));

@@ -14,7 +14,7 @@ use quorate::metadata::MetadataImage;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use crate::tenants::{TENANTS, VALUE_BYTES_MAX};
+use crate::tenants::{MAX_VALUE_BYTES, TENANTS};
 
 const TOTAL_BYTES: usize = 128 << 20;
 const BYTES_PER_TENANT: usize = 16 << 20;
@@ -62,7 +62,7 @@ impl Admission {
 pub fn max_value_bytes(image: &MetadataImage, tenant: &str) -> usize {
     match TENANTS.get(image, tenant) {
         Ok(Some(tenant)) => tenant.settings.value_bytes_max,
-        _ => VALUE_BYTES_MAX,
+        _ => MAX_VALUE_BYTES,
     }
 }
 
@@ -82,10 +82,10 @@ mod tests {
     #[test]
     fn a_tenant_at_its_limit_waits_and_another_does_not() {
         let admission = Admission::new();
-        let try_admit = |tenant| admission.admit(tenant, VALUE_BYTES_MAX).now_or_never();
+        let try_admit = |tenant| admission.admit(tenant, MAX_VALUE_BYTES).now_or_never();
 
         let mut running = Vec::from_iter(std::iter::from_fn(|| try_admit("busy")));
-        assert_eq!(running.len(), BYTES_PER_TENANT / VALUE_BYTES_MAX);
+        assert_eq!(running.len(), BYTES_PER_TENANT / MAX_VALUE_BYTES);
         assert!(try_admit("other").is_some());
 
         running.pop();

@@ -16,11 +16,11 @@ pub const TENANTS: Table<String, Tenant> = Table::new("tenants");
 pub const STORAGE_ID: Table<(), Uuid> = Table::new("storage-id");
 
 /// The largest value of any tenant.
-pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
+pub const MAX_VALUE_BYTES: usize = 1024 * 1024;
 
 /// The limit per tenant. Each shard is a database with its own background tasks and storage
 /// requests.
-const SHARDS_MAX: i32 = 64;
+const MAX_SHARDS: i32 = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Tenant {
@@ -44,9 +44,9 @@ impl Settings {
     pub const DEFAULT: Settings = Settings { shards: 4, value_bytes_max: 64 * 1024 };
 
     pub fn validate(&self) -> Result<(), ApiError> {
-        if !(1..=SHARDS_MAX).contains(&self.shards) || self.value_bytes_max > VALUE_BYTES_MAX {
+        if !(1..=MAX_SHARDS).contains(&self.shards) || self.value_bytes_max > MAX_VALUE_BYTES {
             let limits =
-                format!("1 to {SHARDS_MAX} shards, and values of at most {VALUE_BYTES_MAX} bytes");
+                format!("1 to {MAX_SHARDS} shards, and values of at most {MAX_VALUE_BYTES} bytes");
             return Err(ApiError::new(ErrorCode::InvalidRequest, format!("a tenant has {limits}")));
         }
         Ok(())

@@ -30,7 +30,7 @@ use crate::admission::{Admission, discard, max_value_bytes};
 use crate::cluster::Cluster;
 use crate::database::{Database, Location, Reservation};
 use crate::storage::Storage;
-use crate::tenants::{TENANTS, VALUE_BYTES_MAX, is_valid_key};
+use crate::tenants::{MAX_VALUE_BYTES, TENANTS, is_valid_key};
 use crate::watchdog::{watch_cluster, watch_shard};
 use crate::{Shutdown, probe, serve};
 
@@ -94,8 +94,8 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
     // a failover, when this worker replays the writes of several other workers.
     let buffer_bytes_per_shard = (options.write_buffer_mib << 20) / options.max_shards.max(1);
     ensure!(
-        buffer_bytes_per_shard >= VALUE_BYTES_MAX,
-        "each shard must be able to buffer a value of {VALUE_BYTES_MAX} bytes; raise --write-buffer-mib, or lower --max-shards"
+        buffer_bytes_per_shard >= MAX_VALUE_BYTES,
+        "each shard must be able to buffer a value of {MAX_VALUE_BYTES} bytes; raise --write-buffer-mib, or lower --max-shards"
     );
 
     let listener = TcpListener::bind(options.listen).await?;

@@ -13,7 +13,7 @@ use std::thread;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use quorate_benches::connection::FRAME_MAX;
+use quorate_benches::connection::MAX_FRAME;
 use quorate_protocol::batch::encode_data_batch;
 use quorate_protocol::messages::describe_quorum::{ResponsePartitionData, ResponseTopicData};
 use quorate_protocol::messages::fetch::{FetchableTopicResponse, PartitionData};
@@ -70,7 +70,7 @@ impl Server {
     async fn serve(self: Arc<Self>, socket: tokio::net::TcpStream) -> anyhow::Result<()> {
         let mut stream =
             FramedStream::accept(socket, None, false, crate::unlimited_memory()).await?;
-        while let Some(frame) = stream.read_frame(FRAME_MAX).await? {
+        while let Some(frame) = stream.read_frame(MAX_FRAME).await? {
             let (header, request) = decode_request(&frame)?;
             let response = match request {
                 Request::CreateTopics(_) => self.create()?,

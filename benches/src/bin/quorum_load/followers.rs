@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use quorate_benches::connection::{Connection, FRAME_MAX, request_header};
+use quorate_benches::connection::{Connection, MAX_FRAME, request_header};
 use quorate_benches::duration_stats::DurationStats;
 use quorate_benches::quorum::{CREATE_TOPICS_VERSION, Quorum, create_topics_request};
 use quorate_protocol::batch::split_batches;
@@ -275,7 +275,7 @@ impl Follower {
     async fn fetch(&mut self) -> anyhow::Result<i64> {
         let header = request_header::<FetchRequest>(FETCH_VERSION, 0)?;
         self.stream.write_frame(encode_request(&header, &self.request)?).await?;
-        let frame = self.stream.read_frame(FRAME_MAX).await?;
+        let frame = self.stream.read_frame(MAX_FRAME).await?;
         let frame = frame.context("the controller has closed a follower's connection")?;
 
         let (_, response): (_, FetchResponse) = decode_response(FETCH_VERSION, &frame)?;

@@ -20,9 +20,9 @@ pub const FIRST_WORKER_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500)
 /// Heartbeats are frequent enough that a worker keeps its lease through several lost heartbeats, or
 /// through a controller election.
 const HEARTBEATS_PER_SESSION: u32 = 6;
-const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(10);
-const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(1);
-const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
 
 // Only quorate's own nodes drive a worker, with the types in `__private`.
 #[doc(hidden)]
@@ -125,10 +125,10 @@ impl Broker {
 
         if let Some(session_timeout) = shards.session_timeout() {
             let interval = (session_timeout / HEARTBEATS_PER_SESSION)
-                .clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX);
+                .clamp(MIN_HEARTBEAT_INTERVAL, MAX_HEARTBEAT_INTERVAL);
             // A lease renewal waits for the controllers' disks. With too short a timeout, the
             // worker would abandon every heartbeat before the renewal arrives.
-            let timeout = (session_timeout / 3).max(HEARTBEAT_TIMEOUT_MIN);
+            let timeout = (session_timeout / 3).max(MIN_HEARTBEAT_TIMEOUT);
             self.lifecycle.set_heartbeat_timing(interval, timeout);
 
             if !std::mem::replace(&mut self.has_requested_unfencing, true) {

@@ -31,7 +31,7 @@ use super::waiters::Waiters;
 
 /// The maximum number of renewals that wait for the log to be applied. Each active controller adds
 /// at most one renewal.
-const PENDING_RENEWALS_MAX: usize = 8;
+const MAX_PENDING_RENEWALS: usize = 8;
 
 /// The clock of a lease. The clock must keep counting while the machine is suspended. If the clock
 /// cannot be read, it must return the largest time, at which no lease is valid.
@@ -306,7 +306,7 @@ impl Lease {
             return;
         }
 
-        if self.pending_renewals.len() == PENDING_RENEWALS_MAX {
+        if self.pending_renewals.len() == MAX_PENDING_RENEWALS {
             self.pending_renewals.pop_front();
         }
         self.pending_renewals.push_back(Renewal { sent_at, log_end });

@@ -13,11 +13,11 @@ use quorate_protocol::messages::BrokerHeartbeatRequest;
 
 /// A measurement counts as at most this many times the average. Otherwise one absurd value would
 /// outweigh the true values for most of an hour.
-const SPIKE_FACTOR_MAX: f64 = 1000.0;
+const MAX_SPIKE_FACTOR: f64 = 1000.0;
 
 /// Smaller averages are rounded up to this value. Such averages come from a few requests a minute,
 /// so their differences are noise.
-const AVERAGE_MIN: f64 = 0.1;
+const MIN_AVERAGE: f64 = 0.1;
 
 /// The average of a shard's load since it was opened here, as [`ShardLoad::WINDOW`] defines it.
 #[derive(Debug, Clone, Copy, Default)]
@@ -28,7 +28,7 @@ struct Average {
 
 impl Average {
     fn with_measurement(self, load: u64) -> Average {
-        let limit = if self.count == 0 { f64::MAX } else { SPIKE_FACTOR_MAX * (self.load + 1.0) };
+        let limit = if self.count == 0 { f64::MAX } else { MAX_SPIKE_FACTOR * (self.load + 1.0) };
         let count = (self.count + 1).min(ShardLoad::MAX_COUNT);
         let change =
             ((load as f64).min(limit) - self.load) / f64::from(count.min(ShardLoad::WINDOW));
@@ -73,7 +73,7 @@ impl MeasuredLoads {
             loads.push(ShardLoad {
                 topic_id: id.topic.0,
                 index: id.index,
-                load: (average.load.max(AVERAGE_MIN) * ShardLoad::SCALE as f64).round() as i64,
+                load: (average.load.max(MIN_AVERAGE) * ShardLoad::SCALE as f64).round() as i64,
                 measurement_count: average.count,
                 ..Default::default()
             });

@@ -40,7 +40,7 @@ use crate::settings_source::load_settings;
 const PROGRESS_BYTES: u64 = 8 * 1024 * 1024;
 
 /// How far the clock of this machine may be behind those that have written the sources.
-const CLOCK_SKEW_MS_MAX: i64 = 60 * 60 * 1000;
+const MAX_CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
 
 /// Rebuild a quorum that has lost its majority, or whose addresses have all changed.
 ///
@@ -205,7 +205,7 @@ impl Recover {
     /// The margins grow with the time, which also decides whether an earlier recovery can be
     /// replaced.
     fn check_clock(&self, sources: &[SurvivingLog], now: WallTime) -> anyhow::Result<()> {
-        let is_ahead = |at: WallTime| at.0.saturating_sub(now.0) > CLOCK_SKEW_MS_MAX;
+        let is_ahead = |at: WallTime| at.0.saturating_sub(now.0) > MAX_CLOCK_SKEW_MS;
         let ahead = sources.iter().find(|source| source.last_record_at.is_some_and(is_ahead));
         if let Some(source) = ahead.filter(|_| !self.trust_clock) {
             bail!(

@@ -14,7 +14,7 @@ use super::{error_text, format_table};
 use crate::output;
 
 /// The nodes that one row names. JSON has all.
-const NAMED_NODES_MAX: usize = 10;
+const MAX_NAMED_NODES: usize = 10;
 
 const UNCHECKED_NODES: &str = "Routers, observers and workers that are not registered cannot be checked. Each stops \
                                at a level that it does not support.";
@@ -200,9 +200,9 @@ fn features_text(features: &[FeatureJson]) -> String {
 }
 
 fn nodes_text(nodes: &[NodeJson]) -> String {
-    let named = nodes.iter().take(NAMED_NODES_MAX).map(|node| node.name.as_str());
+    let named = nodes.iter().take(MAX_NAMED_NODES).map(|node| node.name.as_str());
     let named = Vec::from_iter(named).join(", ");
-    match nodes.len().saturating_sub(NAMED_NODES_MAX) {
+    match nodes.len().saturating_sub(MAX_NAMED_NODES) {
         0 => named,
         others => format!("{named} and {others} more"),
     }

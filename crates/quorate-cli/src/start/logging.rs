@@ -30,11 +30,11 @@ use crate::json;
 use crate::output::escape_invisible;
 
 /// The memory for lines that stderr has not taken yet. It holds about 30,000 lines.
-const QUEUED_BYTES_MAX: usize = 4 * 1024 * 1024;
+const MAX_QUEUED_BYTES: usize = 4 * 1024 * 1024;
 
 /// Queued lines share a write up to this size. Linux does not mix such a write to a pipe with those
 /// of other processes.
-const WRITE_BYTES_MAX: usize = 4096;
+const MAX_WRITE_BYTES: usize = 4096;
 
 /// How long the end of the process waits for stderr to take all lines, and then the last one.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -67,9 +67,9 @@ impl Drop for Log {
 pub fn start_logging(format: LogFormat) -> anyhow::Result<Log> {
     let format = LogLineFormat { format, is_for_journal: is_stderr_journal() };
     let report = move |dropped| format.line(Level::WARN, dropped_lines_event(dropped));
-    let stderr = BufWriter::with_capacity(WRITE_BYTES_MAX, io::stderr());
+    let stderr = BufWriter::with_capacity(MAX_WRITE_BYTES, io::stderr());
     let queue =
-        LogQueue::start(QUEUED_BYTES_MAX, stderr, report).context("cannot start a thread")?;
+        LogQueue::start(MAX_QUEUED_BYTES, stderr, report).context("cannot start a thread")?;
 
     let (levels, filter) = LogLevels::new(&std::env::var("RUST_LOG").unwrap_or_default());
     let lines = tracing_subscriber::fmt::layer()

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Older metadata is requested again before it is used.
-const METADATA_AGE_MAX: Duration = Duration::from_secs(1);
+const MAX_METADATA_AGE: Duration = Duration::from_secs(1);
 
 /// How long to wait for a topic that a broker does not know. It may have been created a moment ago.
 const NEW_TOPIC_TIMEOUT: Duration = Duration::from_secs(2);
@@ -111,7 +111,7 @@ impl Client {
             servers.split(',').map(str::parse).collect::<Result<_, _>>()?;
         let connector = ClusterConnector::new(bootstrap.clone(), config.clone());
         let metadata = ClientMetadataConfig {
-            max_age: METADATA_AGE_MAX,
+            max_age: MAX_METADATA_AGE,
             request_timeout: config.request_timeout,
             auto_create_topics: false,
             ..ClientMetadataConfig::new(bootstrap)

@@ -13,14 +13,14 @@ use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// A slower transfer times out.
-const BYTES_PER_SECOND_MIN: f64 = 16.0 * 1024.0;
+const MIN_BYTES_PER_SECOND: f64 = 16.0 * 1024.0;
 
 /// A message of this size is a few packets. Such messages do not count, so heartbeats and retries
 /// postpone no timeout.
-const SMALL_MESSAGE_BYTES_MAX: usize = 4096;
+const MAX_SMALL_MESSAGE_BYTES: usize = 4096;
 
 /// The most time that a fast transfer can save up for a slow phase.
-const CREDIT_MAX: Duration = Duration::from_secs(30);
+const MAX_CREDIT: Duration = Duration::from_secs(30);
 
 /// The progress of large messages on a connection, which postpones timeouts. Clones share their
 /// state.
@@ -42,23 +42,23 @@ impl TransferProgress {
     /// Records that `bytes` of a message were sent or received. A message of at most 4 KiB is
     /// ignored.
     pub fn record(&self, bytes: usize, message_bytes: usize) {
-        if message_bytes <= SMALL_MESSAGE_BYTES_MAX {
+        if message_bytes <= MAX_SMALL_MESSAGE_BYTES {
             return;
         }
 
         let now = Instant::now();
-        let earned = Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND_MIN);
+        let earned = Duration::from_secs_f64(bytes as f64 / MIN_BYTES_PER_SECOND);
         let mut credit = self.0.lock();
         let left =
             credit.map_or(Duration::ZERO, |credit| credit.ends_at.saturating_duration_since(now));
-        *credit = Some(Credit { earned_at: now, ends_at: now + CREDIT_MAX.min(left + earned) });
+        *credit = Some(Credit { earned_at: now, ends_at: now + MAX_CREDIT.min(left + earned) });
     }
 
     /// The time until which a timeout of length `limit` is postponed. `None` if no transfer makes
     /// progress now.
     pub fn postponed_until(&self, limit: Duration) -> Option<Instant> {
         let credit = (*self.0.lock())?;
-        let until = credit.ends_at.min(credit.earned_at + limit.min(CREDIT_MAX));
+        let until = credit.ends_at.min(credit.earned_at + limit.min(MAX_CREDIT));
         (until > Instant::now()).then_some(until)
     }
 

@@ -30,7 +30,7 @@ use crate::LookupProblem;
 const REFRESH_WAIT: Duration = Duration::from_millis(100);
 
 /// A result that is younger than this is used without another lookup.
-const RESULT_AGE_MAX: Duration = Duration::from_millis(100);
+const MAX_RESULT_AGE: Duration = Duration::from_millis(100);
 
 /// See [`LookupProblem::Slow`].
 const SLOW_LOOKUP_TIME: Duration = Duration::from_secs(1);
@@ -40,7 +40,7 @@ const SLOW_LOOKUP_TIME: Duration = Duration::from_secs(1);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many hosts are remembered. Their names can come from the network.
-const HOSTS_MAX: usize = 4096;
+const MAX_HOSTS: usize = 4096;
 
 /// A blocking lookup. An unknown host has no addresses, and is not an error.
 type LookUp = dyn Fn(&str) -> io::Result<Vec<IpAddr>> + Send + Sync;
@@ -109,7 +109,7 @@ impl Resolver {
             return Ok(vec![address]);
         }
 
-        let mut state = self.start_lookup(host, RESULT_AGE_MAX);
+        let mut state = self.start_lookup(host, MAX_RESULT_AGE);
         let refresh_start = {
             let state = state.borrow();
             state.running_since.filter(|_| !state.addresses.is_empty())
@@ -134,7 +134,7 @@ impl Resolver {
             return vec![address];
         }
 
-        let mut state = self.start_lookup(host, RESULT_AGE_MAX);
+        let mut state = self.start_lookup(host, MAX_RESULT_AGE);
         wait_for_lookup(&mut state).await;
         let state = state.borrow();
         match state.problem {
@@ -189,7 +189,7 @@ impl Resolver {
 
     fn host_state(&self, host: &str) -> watch::Sender<HostState> {
         let mut hosts = self.hosts.lock();
-        if hosts.len() >= HOSTS_MAX && !hosts.contains_key(host) {
+        if hosts.len() >= MAX_HOSTS && !hosts.contains_key(host) {
             // Invented names go first, so that they do not displace the addresses of real servers.
             let least_useful = hosts.iter().min_by_key(|(_, state)| {
                 let state = state.borrow();
@@ -252,7 +252,7 @@ pub(super) mod tests {
 
         results.send(Ok(addresses(1))).unwrap();
         assert_eq!(resolver.resolve("host").await.unwrap(), addresses(1));
-        sleep(RESULT_AGE_MAX).await;
+        sleep(MAX_RESULT_AGE).await;
         (resolver, results)
     }
 

@@ -23,11 +23,11 @@ use super::probe::PROBE_TIMEOUT;
 
 /// The head start of an attempt before the next one begins. It is shorter if the client's timeout
 /// is.
-const ATTEMPT_DELAY_MAX: Duration = Duration::from_millis(250);
-const ATTEMPT_DELAY_MIN: Duration = Duration::from_millis(5);
+const MAX_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+const MIN_ATTEMPT_DELAY: Duration = Duration::from_millis(5);
 
 /// How many failed servers are remembered. Their addresses can come from the network.
-const FAILED_SERVERS_MAX: usize = 256;
+const MAX_FAILED_SERVERS: usize = 256;
 
 /// The servers whose last attempt has failed or got no response, the most recent one last.
 #[derive(Debug, Default)]
@@ -36,7 +36,7 @@ pub(super) struct FailedServers(Vec<Address>);
 impl FailedServers {
     fn insert(&mut self, server: Address) {
         self.remove(&server);
-        if self.0.len() == FAILED_SERVERS_MAX {
+        if self.0.len() == MAX_FAILED_SERVERS {
             self.0.remove(0);
         }
         self.0.push(server);
@@ -123,7 +123,7 @@ impl<'a> ServerSearch<'a> {
         let config = &self.client.config;
         let time_limit = config.connect_timeout.min(config.request_timeout);
         let delay = hedging_delay(time_limit, self.servers.len())
-            .clamp(ATTEMPT_DELAY_MIN, ATTEMPT_DELAY_MAX);
+            .clamp(MIN_ATTEMPT_DELAY, MAX_ATTEMPT_DELAY);
         let patience_end = Instant::now() + PROBE_TIMEOUT.min(time_limit / 2);
 
         self.client.failed_servers.lock().sort(&mut self.servers);

@@ -12,10 +12,10 @@ use tokio::net::TcpStream;
 use super::{ConnectionConfig, TransferProgress, connect_tcp};
 
 /// Larger responses are rejected.
-const RESPONSE_BYTES_MAX: u32 = 256 * 1024 * 1024;
+const MAX_RESPONSE_BYTES: u32 = 256 * 1024 * 1024;
 
 /// The room for a response before any of it has arrived.
-const INITIAL_FRAME_BYTES_MAX: u32 = 4096;
+const MAX_INITIAL_FRAME_BYTES: u32 = 4096;
 
 /// A TCP or TLS stream.
 pub(super) trait AsyncReadWrite: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -94,13 +94,13 @@ pub(super) async fn read_frame(
     progress: &TransferProgress,
 ) -> io::Result<Bytes> {
     let length = stream.read_u32().await.map_err(explain_eof)?;
-    if length > RESPONSE_BYTES_MAX {
+    if length > MAX_RESPONSE_BYTES {
         let reason = "the server does not use Kafka's protocol, or it uses TLS";
         return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     }
 
     // The buffer grows with the received bytes, not with the announced length.
-    let mut frame = Vec::with_capacity(length.min(INITIAL_FRAME_BYTES_MAX) as usize);
+    let mut frame = Vec::with_capacity(length.min(MAX_INITIAL_FRAME_BYTES) as usize);
     let mut rest = stream.take(length.into());
     while rest.limit() > 0 {
         let received = rest.read_buf(&mut frame).await?;

@@ -61,13 +61,13 @@ const PLAN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Limits the plans that hang. A thread cannot be stopped, so each such plan retains a thread and
 /// an image.
-const RUNNING_PLANS_MAX: usize = 4;
+const MAX_RUNNING_PLANS: usize = 4;
 
 const DROPPED_JOB: &str = "the driver has dropped its job, or could not start a thread for it; \
                            a driver must run each EngineOutput::Job";
 
 /// The capacity of the event queue. New events are dropped while the queue is full.
-const EVENTS_MAX: usize = 16;
+const MAX_EVENTS: usize = 16;
 
 /// A broker counts as in sync if this share of its replicas is in the ISR. If all replicas were
 /// required, a single reassignment would keep every leadership away from the broker.
@@ -119,7 +119,7 @@ impl BalancerState {
     }
 
     fn push_event(&mut self, event: BalancerEvent) {
-        if self.events.len() < EVENTS_MAX {
+        if self.events.len() < MAX_EVENTS {
             self.events.push_back(event);
         }
     }
@@ -333,9 +333,9 @@ fn begin_plan_if_due(
         return;
     }
 
-    if Arc::strong_count(&controller.running_plans) > RUNNING_PLANS_MAX {
+    if Arc::strong_count(&controller.running_plans) > MAX_RUNNING_PLANS {
         let reason =
-            format!("{RUNNING_PLANS_MAX} earlier plans still run; restart this controller");
+            format!("{MAX_RUNNING_PLANS} earlier plans still run; restart this controller");
         return state.set_failure(Some(reason));
     }
     let (job, result) = PlanJob::new(controller, input.clone());

@@ -24,8 +24,8 @@ use crate::{Plugins, QuorumController};
 
 /// Limits on the number and length of a balancer's explanations, which appear in logs and
 /// responses.
-const OBSTACLES_MAX: usize = 8;
-const TEXT_CHARS_MAX: usize = 500;
+const MAX_OBSTACLES: usize = 8;
+const MAX_TEXT_CHARS: usize = 500;
 
 /// Everything that a plan depends on.
 #[derive(Debug)]
@@ -154,7 +154,7 @@ impl PlanJob {
             obstacles: plan
                 .obstacles
                 .iter()
-                .take(OBSTACLES_MAX)
+                .take(MAX_OBSTACLES)
                 .map(|obstacle| shorten(obstacle))
                 .collect(),
         };
@@ -247,5 +247,5 @@ impl PlanInput {
 
 /// A user's text, on one line of a limited length.
 fn shorten(text: &str) -> String {
-    text.chars().take(TEXT_CHARS_MAX).map(|ch| if ch.is_control() { ' ' } else { ch }).collect()
+    text.chars().take(MAX_TEXT_CHARS).map(|ch| if ch.is_control() { ' ' } else { ch }).collect()
 }

@@ -18,7 +18,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(5);
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 
 /// The longest backoff. A shard's failures are forgotten this long after its last backoff ended.
-const PAUSE_MAX: Duration = Duration::from_secs(640);
+const MAX_PAUSE: Duration = Duration::from_secs(640);
 
 #[derive(Debug, Default)]
 pub(super) struct RecentMoves {
@@ -64,9 +64,9 @@ impl RecentMoves {
 
         for shard in &failed {
             let pause = self.shard_pauses.entry(*shard);
-            pause.or_insert_with(|| Backoff::new(FIRST_PAUSE, PAUSE_MAX)).on_failure(now);
+            pause.or_insert_with(|| Backoff::new(FIRST_PAUSE, MAX_PAUSE)).on_failure(now);
         }
-        self.shard_pauses.retain(|_, pause| now.since(pause.retry_at()) <= PAUSE_MAX);
+        self.shard_pauses.retain(|_, pause| now.since(pause.retry_at()) <= MAX_PAUSE);
         failed.len() as u64
     }
 

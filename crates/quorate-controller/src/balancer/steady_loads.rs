@@ -15,7 +15,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// If the sum of all loads changes by at most this much per `CHECK_INTERVAL`, the age of a report
 /// cannot make a worker look uneven.
-const CHANGE_PERCENT_MAX: u128 = 10;
+const MAX_CHANGE_PERCENT: u128 = 10;
 
 /// The reported loads at the last moment at which their sum was steady.
 #[derive(Debug, Default)]
@@ -37,7 +37,7 @@ impl SteadyLoads {
         }
 
         let sum = reported.sum();
-        if last_check.is_none_or(|(_, last)| sum.abs_diff(last) * 100 <= last * CHANGE_PERCENT_MAX)
+        if last_check.is_none_or(|(_, last)| sum.abs_diff(last) * 100 <= last * MAX_CHANGE_PERCENT)
         {
             self.loads = reported.clone();
         }

@@ -34,10 +34,10 @@ const BUCKET_SWEEP_THRESHOLD: usize = 1024;
 
 /// The maximum number of buckets after a sweep. The sweep drops the buckets that are closest to
 /// full.
-const BUCKETS_MAX: usize = 10_000;
+const MAX_BUCKETS: usize = 10_000;
 
 /// Client ids are truncated to this length, so longer ids with the same prefix share a bucket.
-const CLIENT_ID_CHARS_MAX: usize = 256;
+const MAX_CLIENT_ID_CHARS: usize = 256;
 
 /// The user and the client id of a bucket. A part is empty if the quota does not depend on that
 /// part.
@@ -124,11 +124,11 @@ impl ControllerMutationQuotaManager {
     fn sweep_buckets(&mut self, now: MonoTime) {
         self.buckets.retain(|_, bucket| !bucket.is_full(self.window, now));
 
-        if self.buckets.len() > BUCKETS_MAX {
+        if self.buckets.len() > MAX_BUCKETS {
             let mut buckets: Vec<_> = std::mem::take(&mut self.buckets).into_iter().collect();
             buckets
                 .sort_by(|(_, a), (_, b)| a.credit_seconds(now).total_cmp(&b.credit_seconds(now)));
-            self.buckets = buckets.into_iter().take(BUCKETS_MAX).collect();
+            self.buckets = buckets.into_iter().take(MAX_BUCKETS).collect();
         }
         self.sweep_threshold = BUCKET_SWEEP_THRESHOLD.max(self.buckets.len() * 2);
     }
@@ -253,7 +253,7 @@ fn find_mutation_quota(
             Some(_) => name.to_string(),
             None => String::new(),
         };
-        let client: String = client.chars().take(CLIENT_ID_CHARS_MAX).collect();
+        let client: String = client.chars().take(MAX_CLIENT_ID_CHARS).collect();
         Some(((name(of_user, user), name(of_client, &client)), rate))
     })
 }

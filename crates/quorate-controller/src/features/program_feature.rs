@@ -8,7 +8,7 @@ use super::FeatureSupportError;
 use crate::{ControllerConfig, QuorumController};
 
 /// The largest number of nodes that a refusal names.
-const NAMED_NODES_MAX: usize = 20;
+const MAX_NAMED_NODES: usize = 20;
 
 /// The registered nodes without the `retired` controllers.
 pub fn nodes_in_service<'a>(
@@ -50,7 +50,7 @@ pub(super) fn check_program_support(
     let mut others = nodes_in_service(image, retired)
         .filter(|node| (node.role, node.id) != ("controller", controller.node_id))
         .filter(|node| !node.range(Features::PROGRAM).contains(level));
-    for node in others.by_ref().take(NAMED_NODES_MAX) {
+    for node in others.by_ref().take(MAX_NAMED_NODES) {
         nodes.push(format!("{node} supports {}", ProgramLevels::of(node.ranges)));
     }
     match others.count() {

@@ -14,7 +14,7 @@ use std::time::Duration;
 use quorate_types::{MonoTime, Offset};
 
 /// A worker that lags by more session timeouts than this holds up its shards' moves for too long.
-const LAG_SESSIONS_MAX: u32 = 3;
+const MAX_LAG_SESSIONS: u32 = 3;
 
 /// The progress of one worker since its first renewal by this controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,6 +66,6 @@ impl LogProgress {
     }
 
     pub(super) fn is_lag_tolerable(&self, session_timeout: Duration, now: MonoTime) -> bool {
-        now.since(self.reached_time) <= session_timeout.saturating_mul(LAG_SESSIONS_MAX)
+        now.since(self.reached_time) <= session_timeout.saturating_mul(MAX_LAG_SESSIONS)
     }
 }

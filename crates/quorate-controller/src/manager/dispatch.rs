@@ -17,7 +17,7 @@ use crate::{ApiError, QuorumController};
 
 /// Tasks run before requests. Without a minimum interval, the tick would be due again in the same
 /// round, and starve the requests.
-const TICK_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const MIN_TICK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A manager among the plugins.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ pub(crate) struct InstalledManager {
 impl InstalledManager {
     /// Wraps a manager, and reads its tick interval.
     pub(crate) fn new(manager: impl RawManager) -> InstalledManager {
-        let tick_interval = manager.tick_interval_raw().max(TICK_INTERVAL_MIN);
+        let tick_interval = manager.tick_interval_raw().max(MIN_TICK_INTERVAL);
         InstalledManager { manager: Arc::new(manager), tick_interval }
     }
 }

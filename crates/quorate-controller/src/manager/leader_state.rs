@@ -10,7 +10,7 @@ use quorate_types::{Backoff, MonoTime, catch_panic};
 /// The delays after failed ticks. Each failure is logged, and may have applied a whole batch in
 /// vain.
 const TICK_BACKOFF_INITIAL: Duration = Duration::from_secs(1);
-const TICK_BACKOFF_MAX: Duration = Duration::from_secs(30);
+const MAX_TICK_BACKOFF: Duration = Duration::from_secs(30);
 
 /// The state of a user's manager that is lost with the leadership.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ impl UserLeaderState {
         UserLeaderState {
             active_since: now,
             values: BTreeMap::new(),
-            tick_backoff: Backoff::new(TICK_BACKOFF_INITIAL, TICK_BACKOFF_MAX),
+            tick_backoff: Backoff::new(TICK_BACKOFF_INITIAL, MAX_TICK_BACKOFF),
             has_last_tick_failed: false,
         }
     }

@@ -61,10 +61,10 @@ use crate::single_node::SingleNode;
 const STEPS_PER_HISTORY: usize = 40;
 
 /// The longest time between two steps.
-const STEP_INTERVAL_MAX: Duration = Duration::from_secs(5);
+const MAX_STEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The number of rounds after which a command, or the tasks of a pause, should be done.
-const ROUNDS_MAX: usize = 1_000;
+const MAX_ROUNDS: usize = 1_000;
 
 /// A property of a controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -235,10 +235,10 @@ where
 
             match rng.below(12) {
                 0 => {
-                    let time = rng.duration(Duration::ZERO, STEP_INTERVAL_MAX);
+                    let time = rng.duration(Duration::ZERO, MAX_STEP_INTERVAL);
                     steps.add(format_args!("run the tasks of {time:?}"));
-                    if !node.advance_time_with_round_limit(time, ROUNDS_MAX) {
-                        let details = format!("a task is still due after {ROUNDS_MAX} rounds");
+                    if !node.advance_time_with_round_limit(time, MAX_ROUNDS) {
+                        let details = format!("a task is still due after {MAX_ROUNDS} rounds");
                         return Err((HandlerProperty::Terminates, details));
                     }
                 }
@@ -255,7 +255,7 @@ where
                     let command = (self.new_command)(rng, &node);
                     steps.add(format_args!("{command:?}, whose records are too large"));
                     let before = self.soft_state_description(&node);
-                    let result = node.execute_as_too_large(command, ROUNDS_MAX);
+                    let result = node.execute_as_too_large(command, MAX_ROUNDS);
                     check_errors(&node, &mut errors)?;
 
                     if matches!(result, Some(Err(CommandError::TooLarge))) {
@@ -265,8 +265,8 @@ where
                 _ => {
                     let command = (self.new_command)(rng, &node);
                     steps.add(format_args!("{command:?}"));
-                    let Some(result) = node.execute_with_round_limit(command, ROUNDS_MAX) else {
-                        let details = format!("a command is not done after {ROUNDS_MAX} rounds");
+                    let Some(result) = node.execute_with_round_limit(command, MAX_ROUNDS) else {
+                        let details = format!("a command is not done after {MAX_ROUNDS} rounds");
                         return Err((HandlerProperty::Terminates, details));
                     };
                     response = format!("{result:?}");

@@ -8,17 +8,17 @@ use super::{cut, quote};
 
 /// The maximum length of a name in the details, in bytes. Two of them fit in a line, also if all is
 /// escaped.
-const NAME_BYTES_MAX: usize = 256;
+const MAX_NAME_BYTES: usize = 256;
 
 /// The maximum length of the details in one line, in bytes, without the note that something is left
 /// out.
-pub(super) const LINE_BYTES_MAX: usize = 4096;
+pub(super) const MAX_LINE_BYTES: usize = 4096;
 
 const SEPARATOR: &str = ", ";
 
 /// A name from a client, cut and quoted.
 pub(super) fn quote_name(name: &str) -> String {
-    quote(&cut(name, NAME_BYTES_MAX)).into_owned()
+    quote(&cut(name, MAX_NAME_BYTES)).into_owned()
 }
 
 /// The parts of a resource's change, such as its keys, in lines.
@@ -37,9 +37,9 @@ impl DetailLines {
     }
 
     pub(super) fn add_part(&mut self, part: &str) {
-        let part = cut(part, LINE_BYTES_MAX);
+        let part = cut(part, MAX_LINE_BYTES);
         let is_counting = !self.is_complete && self.parts_after_first_line > 0;
-        let has_room = |line: &String| line.len() + SEPARATOR.len() + part.len() <= LINE_BYTES_MAX;
+        let has_room = |line: &String| line.len() + SEPARATOR.len() + part.len() <= MAX_LINE_BYTES;
 
         match self.lines.last_mut() {
             Some(line) if has_room(line) && !is_counting => line.extend([SEPARATOR, &part]),

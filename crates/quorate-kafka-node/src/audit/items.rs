@@ -15,9 +15,9 @@ use quorate_protocol::messages::*;
 use quorate_protocol::records::EntityData;
 use quorate_types::{ErrorCode, TopicId, Uuid};
 
-use super::details::{DetailLines, LINE_BYTES_MAX, quote_name};
+use super::details::{DetailLines, MAX_LINE_BYTES, quote_name};
 use super::results::ResultCounts;
-use super::{AuditEvent, AuditResult, MissingPermission, NAME_BYTES_MAX, cut};
+use super::{AuditEvent, AuditResult, MAX_NAME_BYTES, MissingPermission, cut};
 
 /// The number of elected partitions that always fit in a line.
 const PARTITIONS_PER_LINE: usize = 300;
@@ -95,7 +95,7 @@ pub(super) fn denied_item(permission: MissingPermission<'_>) -> Item {
     let kind = name_of(permission.resource_type.0, &RESOURCE_TYPES);
     let resource = match permission.resource_type {
         ResourceType::CLUSTER => kind.to_owned(),
-        _ => format!("{kind}:{}", cut(permission.name, NAME_BYTES_MAX)),
+        _ => format!("{kind}:{}", cut(permission.name, MAX_NAME_BYTES)),
     };
     Item::new(resource, "", permission.error())
 }
@@ -229,7 +229,7 @@ fn single_item(event: &AuditEvent, request: &Request, response: &Response) -> Op
         (Request::CallManager(it), _) => ("Manager".into(), format!("{} bytes", it.payload.len())),
         _ => return None,
     };
-    Some(Item::new(resource, cut(&details, LINE_BYTES_MAX), code))
+    Some(Item::new(resource, cut(&details, MAX_LINE_BYTES), code))
 }
 
 /// The items of `results`, each with the parts of all `changes` of its resource.
@@ -351,7 +351,7 @@ fn elections(
             for line in partitions.chunks(PARTITIONS_PER_LINE).filter(|_| filter.accepts(code)) {
                 let details = format!("{kind} election of partitions {}", join(line));
                 items.push(Item::new(
-                    topic(&cut(&elected.topic, super::NAME_BYTES_MAX)),
+                    topic(&cut(&elected.topic, super::MAX_NAME_BYTES)),
                     details,
                     code,
                 ));
@@ -368,7 +368,7 @@ fn reassignments(
 ) -> Vec<Item> {
     // The name of a topic is repeated for each partition, and a request can contain a long one.
     let partition = |topic: &str, index: i32| {
-        format!("Partition:{}-{index}", cut(topic, super::NAME_BYTES_MAX / 2))
+        format!("Partition:{}-{index}", cut(topic, super::MAX_NAME_BYTES / 2))
     };
 
     let results = response.responses.iter().flat_map(|topic| {

@@ -50,14 +50,14 @@ use crate::controller::authorization::error_response;
 
 /// The maximum length of a name in a line, in bytes. Clients choose names, and a line repeats those
 /// of its request.
-const NAME_BYTES_MAX: usize = 512;
+const MAX_NAME_BYTES: usize = 512;
 
 /// The most denials, and the most failures, for which the event of a large request keeps entries.
 /// Further denials and failures are only [counted](AuditEvent::omitted_denials).
 pub const MAX_KEPT_REJECTIONS: usize = 100;
 
 /// A larger request is kept only if it can have many changes.
-const BODY_BYTES_MAX: usize = 16 * 1024;
+const MAX_BODY_BYTES: usize = 16 * 1024;
 
 /// Whether a controller audits all requests of this API.
 pub fn is_administrative(api: ApiKey) -> bool {
@@ -322,7 +322,7 @@ impl AuditEvent {
     fn must_list_items_now(&self) -> bool {
         let changes = self.counts.changes();
         let rejections = self.counts.rejections();
-        let is_padded = self.body.len() > BODY_BYTES_MAX
+        let is_padded = self.body.len() > MAX_BODY_BYTES
             && changes <= MAX_KEPT_REJECTIONS
             && self.outcome != RequestOutcome::Unknown;
         is_padded || rejections > MAX_KEPT_REJECTIONS || (changes > 0 && rejections > 0)
@@ -349,7 +349,7 @@ impl AuditEvent {
     fn keep_only_items(&mut self) {
         // This runs on the event loop, which a client without permissions must not hold up.
         let (items, omitted) = match self.whole_rejection() {
-            Some(item) if self.body.len() > BODY_BYTES_MAX => (vec![item], ResultCounts::default()),
+            Some(item) if self.body.len() > MAX_BODY_BYTES => (vec![item], ResultCounts::default()),
             _ => self.list_items(MAX_KEPT_REJECTIONS),
         };
         self.items = Some(items);
@@ -484,8 +484,8 @@ impl AuditEvent {
         // The parts of a quota's entity are cut already, and the first must not displace the
         // second.
         let max_bytes = match self.api {
-            ApiKey::AlterClientQuotas => details::LINE_BYTES_MAX,
-            _ => NAME_BYTES_MAX,
+            ApiKey::AlterClientQuotas => details::MAX_LINE_BYTES,
+            _ => MAX_NAME_BYTES,
         };
         for item in items.iter_mut().filter(|item| item.resource.len() > max_bytes) {
             item.resource = cut(&item.resource, max_bytes).into_owned();
@@ -537,7 +537,7 @@ impl AuditEntry<'_> {
     pub fn fields(&self) -> Vec<(&'static str, Cow<'_, str>)> {
         let event = self.event;
         let principal = |caller: &Caller| {
-            Cow::from(cut(&caller.principal.to_string(), NAME_BYTES_MAX).into_owned())
+            Cow::from(cut(&caller.principal.to_string(), MAX_NAME_BYTES).into_owned())
         };
 
         let mut fields = Vec::with_capacity(12);
@@ -548,7 +548,7 @@ impl AuditEntry<'_> {
 
         fields.push(("principal", principal(&event.client)));
         fields.push(("host", event.client.host.as_str().into()));
-        fields.extend(event.client_id.as_deref().map(|id| ("client_id", cut(id, NAME_BYTES_MAX))));
+        fields.extend(event.client_id.as_deref().map(|id| ("client_id", cut(id, MAX_NAME_BYTES))));
         if let Some(broker) = &event.broker {
             fields.push(("broker_principal", principal(broker)));
             fields.push(("broker_host", broker.host.as_str().into()));

@@ -11,14 +11,14 @@ use quorate_types::MonoTime;
 use super::{AuditResult, is_administrative};
 
 /// How many denials of a principal and an API are logged in an interval, and how many failures.
-const LINES_MAX: u32 = 100;
+const MAX_LINES: u32 = 100;
 
 /// The same for reads, the requests of nodes and those that a broker denies, which their senders
 /// retry without end.
-const REPEATED_LINES_MAX: u32 = 5;
+const MAX_REPEATED_LINES: u32 = 5;
 
 /// How many limits there are in an interval. Further lines share one.
-const LIMITS_MAX: usize = 50;
+const MAX_LIMITS: usize = 50;
 
 /// The audit lines that one rate limit has suppressed in an interval, displayed as a one-line
 /// summary.
@@ -105,7 +105,7 @@ impl RejectionLimiter {
 
     fn key_of(&self, principal: &Principal, api: ApiKey, is_denial: bool) -> LimitKey {
         let own = LimitKey { is_denial, source: Some((principal.clone(), api)) };
-        if self.lines.has_room_for(&own, LIMITS_MAX) {
+        if self.lines.has_room_for(&own, MAX_LIMITS) {
             own
         } else {
             LimitKey { is_denial, source: None }
@@ -114,8 +114,8 @@ impl RejectionLimiter {
 
     fn max_lines(&self, key: &LimitKey) -> u32 {
         match key.source {
-            Some((_, api)) if self.is_for_broker || !is_administrative(api) => REPEATED_LINES_MAX,
-            _ => LINES_MAX,
+            Some((_, api)) if self.is_for_broker || !is_administrative(api) => MAX_REPEATED_LINES,
+            _ => MAX_LINES,
         }
     }
 

@@ -30,7 +30,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 const LEADER_CHANGE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the connection may break while the response to one Envelope is next. That response may
 /// be too large.
-const LOST_RESPONSES_MAX: u32 = 3;
+const MAX_LOST_RESPONSES: u32 = 3;
 
 /// The connection that a request uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -323,7 +323,7 @@ impl PendingRequest {
             key.map(ApiKey::from_code),
             Some(ApiKey::CreateDelegationToken | ApiKey::AddRaftVoter | ApiKey::RemoveRaftVoter)
         );
-        !must_run_once && self.lost_responses < LOST_RESPONSES_MAX
+        !must_run_once && self.lost_responses < MAX_LOST_RESPONSES
     }
 }
 

@@ -35,7 +35,7 @@ use super::authentication::Authenticator;
 use super::authorization::{Permissions, error_response};
 use super::event_queue::EventQueue;
 use super::published_state::ControllerView;
-use super::request_limits::{ENTRIES_MAX, RejectionQuota, RequestLimits};
+use super::request_limits::{MAX_ENTRIES, RejectionQuota, RequestLimits};
 use super::{api_versions, caller};
 use crate::audit::{Caller, RequestOutcome};
 
@@ -326,7 +326,7 @@ impl Clients {
 
         // The inner request shares the frame, so that it counts towards the memory limit while it
         // is queued.
-        let mut reader = Reader::from_shared(body).share_all_bytes().with_max_entries(ENTRIES_MAX);
+        let mut reader = Reader::from_shared(body).share_all_bytes().with_max_entries(MAX_ENTRIES);
         let envelope = match EnvelopeRequest::decode(to.api_version(), &mut reader) {
             Ok(envelope) => envelope,
             Err(error) => {

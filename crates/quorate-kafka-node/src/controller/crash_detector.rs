@@ -43,18 +43,18 @@ use quorate_node::io::{Address, ConnId, ProbeResult};
 use quorate_types::{Backoff, BrokerEpoch, MonoTime, NodeId};
 
 /// Further listeners of a broker are ignored. Their number comes from the network.
-const LISTENERS_MAX: usize = 8;
+const MAX_LISTENERS: usize = 8;
 
 /// No listener is confirmed while this many probes run. Each holds a socket, and a failover finds
 /// all brokers at once.
-const CONFIRMING_PROBES_MAX: usize = 64;
+const MAX_CONFIRMING_PROBES: usize = 64;
 
 /// A broker without a confirmed listener is reported after this many attempts: about a minute, by
 /// default.
 const ATTEMPTS_BEFORE_WARNING: u32 = 5;
 
 /// The delay between those attempts doubles this often: up to three minutes, by default.
-const ATTEMPT_DOUBLINGS_MAX: u32 = 7;
+const MAX_ATTEMPT_DOUBLINGS: u32 = 7;
 
 /// How long a fencing by another controller counts as a crash.
 const ASSUMED_CRASH_RETENTION: Duration = Duration::from_secs(3600);
@@ -63,7 +63,7 @@ const ASSUMED_CRASH_RETENTION: Duration = Duration::from_secs(3600);
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// A suspect is probed again this often, in 1.3 s.
-const RETRIES_MAX: u32 = 8;
+const MAX_RETRIES: u32 = 8;
 
 /// An output of the detector.
 #[derive(Debug, PartialEq, Eq)]
@@ -161,7 +161,7 @@ impl WatchedBroker {
         // The first delay is shorter than the interval, so that the next heartbeat repeats the
         // attempt.
         let first_delay = heartbeat_interval.saturating_mul(3) / 4;
-        let delay_max = first_delay.saturating_mul(1 << ATTEMPT_DOUBLINGS_MAX);
+        let delay_max = first_delay.saturating_mul(1 << MAX_ATTEMPT_DOUBLINGS);
 
         WatchedBroker {
             epoch: broker.epoch,
@@ -307,7 +307,7 @@ impl CrashDetector {
             if suspect.refusals == suspect.listeners.len() {
                 self.on_all_listeners_refused(now, id);
             }
-        } else if suspect.retries.failures() < RETRIES_MAX {
+        } else if suspect.retries.failures() < MAX_RETRIES {
             suspect.next = NextStep::SendProbe(now + suspect.retries.next_delay());
             suspect.refusals = 0;
         } else {
@@ -406,7 +406,7 @@ impl CrashDetector {
             return;
         };
         let is_due = !watched.unconfirmed.is_empty() && watched.attempts.retry_at() <= now;
-        if !is_due || self.confirming_probes.len() >= CONFIRMING_PROBES_MAX {
+        if !is_due || self.confirming_probes.len() >= MAX_CONFIRMING_PROBES {
             return;
         }
 
@@ -478,7 +478,7 @@ fn advertised_addresses(broker: &BrokerRegistration, own_address: Option<&str>) 
     let own = own_address.and_then(parse_own_address);
     let listeners =
         broker.endpoints.iter().map(|endpoint| Address::new(endpoint.host.clone(), endpoint.port));
-    own.into_iter().chain(listeners).take(LISTENERS_MAX).collect()
+    own.into_iter().chain(listeners).take(MAX_LISTENERS).collect()
 }
 
 /// The address in `host:port`, or in a URL with a port.

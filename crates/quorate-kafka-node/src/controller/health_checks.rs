@@ -47,7 +47,7 @@ use crate::health::{
 const PARTITIONS_PER_ROUND: usize = 2_000;
 
 /// Each check holds an image, and with it the memory of replaced partitions.
-const CHECKS_MAX: usize = 16;
+const MAX_CHECKS: usize = 16;
 
 /// One client must not use up the checks of all others.
 const MAX_CHECKS_PER_CONNECTION: usize = 4;
@@ -133,7 +133,7 @@ impl HealthChecks {
 
         let running = self.pending.len();
         let own = self.pending.iter().filter(|check| check.to.conn() == to.conn()).count();
-        if running >= CHECKS_MAX || own >= MAX_CHECKS_PER_CONNECTION {
+        if running >= MAX_CHECKS || own >= MAX_CHECKS_PER_CONNECTION {
             let response = DescribeQuorumResponse {
                 error_code: ErrorCode::ThrottlingQuotaExceeded,
                 error_message: Some(format!("{running} other health checks are running")),

@@ -31,7 +31,7 @@ use super::published_state::ControllerView;
 const EVIDENCE_TIME: Duration = Duration::from_secs(4);
 
 /// A search has ended after this time without a request.
-const SEARCH_PAUSE_MAX: Duration = Duration::from_millis(1500);
+const MAX_SEARCH_PAUSE: Duration = Duration::from_millis(1500);
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -98,7 +98,7 @@ impl WorkerReachability {
         }
         self.next_report_at = now + REPORT_INTERVAL;
         self.update_workers(image);
-        self.searches.retain(|_, (_, last)| now.since(*last) <= SEARCH_PAUSE_MAX);
+        self.searches.retain(|_, (_, last)| now.since(*last) <= MAX_SEARCH_PAUSE);
 
         let lasting =
             self.searches.iter().filter(|(_, (first, last))| last.since(*first) >= EVIDENCE_TIME);

@@ -4,7 +4,7 @@
 //! and its memory follow from its entries, such as topics, and each entry of a denied request gets
 //! an error of its own. So:
 //!
-//! 1. Each API has a largest size, and a request has at most [`ENTRIES_MAX`] entries. Only
+//! 1. Each API has a largest size, and a request has at most [`MAX_ENTRIES`] entries. Only
 //!    CLUSTER_ACTION lifts both limits, for requests about partitions.
 //! 2. A principal with restricted permissions has a quota for requests that were denied or changed
 //!    nothing. Beyond it, only its small requests are decoded, and those that a permission on the
@@ -24,18 +24,18 @@ use super::node_permissions::NodePermission;
 
 /// The most topics, partitions, configurations and other entries in a request. One batch has a
 /// tenth as many records.
-pub(crate) const ENTRIES_MAX: usize = 100_000;
+pub(crate) const MAX_ENTRIES: usize = 100_000;
 
 /// The bytes of rejected requests that a principal may send in an interval.
-const REJECTED_BYTES_MAX: usize = 2 << 20;
+const MAX_REJECTED_BYTES: usize = 2 << 20;
 const QUOTA_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A request up to this size is always decoded, so that its sender learns why it is denied.
-const ALWAYS_DECODED_BYTES_MAX: usize = 1024;
+const MAX_ALWAYS_DECODED_BYTES: usize = 1024;
 
 /// The size of the requests of observers and workers, except those about partitions. It allows
 /// about a thousand log directories, which the controller compares with each other.
-const NODE_REQUEST_BYTES_MAX: usize = 16 << 10;
+const MAX_NODE_REQUEST_BYTES: usize = 16 << 10;
 
 /// The entries of a partition in the request of a worker: its topic, itself and its ISR. Each has
 /// at most 20 bytes.
@@ -79,14 +79,14 @@ impl RejectionQuota {
         permissions: &Permissions<'_>,
     ) -> Result<(), String> {
         let principal = &permissions.context.principal;
-        if frame_bytes > ALWAYS_DECODED_BYTES_MAX
-            && self.rejected_bytes.get(principal).is_some_and(|bytes| *bytes > REJECTED_BYTES_MAX)
+        if frame_bytes > MAX_ALWAYS_DECODED_BYTES
+            && self.rejected_bytes.get(principal).is_some_and(|bytes| *bytes > MAX_REJECTED_BYTES)
             && !permissions.is_allowed_as_a_whole(api)
         {
             let principal = principal.to_string();
             let seconds = QUOTA_INTERVAL.as_secs();
             return Err(format!(
-                "{api} of {frame_bytes} bytes is not decoded, because more than {REJECTED_BYTES_MAX} bytes of requests \
+                "{api} of {frame_bytes} bytes is not decoded, because more than {MAX_REJECTED_BYTES} bytes of requests \
                  of {principal:.200} were rejected within {seconds} s; check its ACLs"
             ));
         }
@@ -103,7 +103,7 @@ impl RequestLimits {
     ) -> RequestLimits {
         let image = permissions.view.image;
         let is_broker = || permissions.authorizer.allows_cluster(AclOperation::CLUSTER_ACTION);
-        let usual = RequestLimits { bytes: 2 << 20, entries: ENTRIES_MAX };
+        let usual = RequestLimits { bytes: 2 << 20, entries: MAX_ENTRIES };
 
         match api {
             // These have no arrays. Anybody may send them, and they use no quota.
@@ -126,28 +126,28 @@ impl RequestLimits {
                     return usual;
                 }
                 let partition_count = image.topics().partition_count();
-                let entries = ENTRIES_MAX + partition_count * WORKER_ENTRIES_PER_PARTITION;
+                let entries = MAX_ENTRIES + partition_count * WORKER_ENTRIES_PER_PARTITION;
                 RequestLimits { bytes: entries * WORKER_BYTES_PER_ENTRY, entries }
             }
 
             // The reports about shards are one entry, and so are their loads.
             ApiKey::BrokerHeartbeat
-                if frame_bytes > NODE_REQUEST_BYTES_MAX
+                if frame_bytes > MAX_NODE_REQUEST_BYTES
                     && image.features().has_tables()
                     && !is_broker() =>
             {
                 RequestLimits {
-                    bytes: NODE_REQUEST_BYTES_MAX + ShardReports::MAX_BYTES + ShardLoads::MAX_BYTES,
+                    bytes: MAX_NODE_REQUEST_BYTES + ShardReports::MAX_BYTES + ShardLoads::MAX_BYTES,
                     entries: 1_000,
                 }
             }
 
             // The size comes first, so that the usual Fetch or heartbeat needs no lookup of ACLs.
-            _ if frame_bytes > NODE_REQUEST_BYTES_MAX
+            _ if frame_bytes > MAX_NODE_REQUEST_BYTES
                 && NodePermission::for_api(api).is_some()
                 && !is_broker() =>
             {
-                RequestLimits { bytes: NODE_REQUEST_BYTES_MAX, ..usual }
+                RequestLimits { bytes: MAX_NODE_REQUEST_BYTES, ..usual }
             }
             _ => usual,
         }

@@ -37,10 +37,10 @@ use crate::health::split_brain_problem;
 const PROBE_FETCH_TIMEOUTS: u32 = 2;
 
 /// The number of probes in a row that another leader has to serve.
-const SERVED_PROBES_MIN: u32 = 2;
+const MIN_SERVED_PROBES: u32 = 2;
 
 /// Far more than a cluster has controllers. The addresses come from the network.
-const ADDRESSES_MAX: usize = 64;
+const MAX_ADDRESSES: usize = 64;
 
 /// The warning is repeated, because every change until the repair may be lost.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -86,7 +86,7 @@ impl SplitBrainDetector {
 
     /// The leaders of other quorums. One with several addresses may appear several times.
     pub(super) fn other_leaders(&self) -> impl Iterator<Item = (NodeId, &Address)> {
-        let leading = self.peers.iter().filter(|(_, peer)| peer.served_probes >= SERVED_PROBES_MIN);
+        let leading = self.peers.iter().filter(|(_, peer)| peer.served_probes >= MIN_SERVED_PROBES);
         leading.filter_map(|(address, peer)| Some((peer.other_leader.as_ref()?.id, address)))
     }
 
@@ -143,7 +143,7 @@ impl SplitBrainDetector {
             .iter()
             .chain(named.filter_map(|leader| leader.address.as_ref()));
         let others = others.filter(|_| listener == config.listener).cloned();
-        others.chain(registered).take(ADDRESSES_MAX).collect()
+        others.chain(registered).take(MAX_ADDRESSES).collect()
     }
 
     fn send_probes(&mut self, now: Now, view: ControllerView<'_>) {

@@ -66,7 +66,7 @@ const FENCED_CAUSES: &str = "it has stopped, is starting, or does not reach the 
 
 /// A voter that lacks more records than this lags. One that keeps up lacks a few rounds of the
 /// engine at most.
-const VOTER_LAG_MAX: u64 = 50_000;
+const MAX_VOTER_LAG: u64 = 50_000;
 
 /// The problems of the quorum as one node sees it. Only the leader watches all voters.
 pub fn quorum_problems(has_leader: bool, voters: &[VoterMetrics]) -> Vec<Problem> {
@@ -86,7 +86,7 @@ pub fn quorum_problems(has_leader: bool, voters: &[VoterMetrics]) -> Vec<Problem
                 detail: address.map(|address| format!("its peers cannot reach {address}")),
                 ..Problem::new(ProblemKind::SilentVoter, Some(id), summary)
             });
-        } else if let Some(lag) = voter.lag.filter(|lag| *lag > VOTER_LAG_MAX) {
+        } else if let Some(lag) = voter.lag.filter(|lag| *lag > MAX_VOTER_LAG) {
             let summary = format!("Voter {id} is {lag} records behind the leader");
             problems.push(Problem::new(ProblemKind::LaggingController, Some(id), summary));
         }

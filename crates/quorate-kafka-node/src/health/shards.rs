@@ -2,19 +2,19 @@
 //!
 //! The check asks first whether a shard is served: it is open, and its owner has a lease. A known
 //! cause only explains that, and reports it sooner. A shard that is unserved for
-//! [`UNSERVED_TIME_MAX`] is a problem whatever the cause. The first row that fits counts.
+//! [`MAX_UNSERVED_TIME`] is a problem whatever the cause. The first row that fits counts.
 //!
 //! | The shard | List |
 //! |---|---|
-//! | belongs to a topic that has been in deletion for [`DELETION_TIME_MAX`] | `undeleted` |
+//! | belongs to a topic that has been in deletion for [`MAX_DELETION_TIME`] | `undeleted` |
 //! | belongs to another topic in deletion | none |
 //! | is open on a worker without a lease | `unserved` |
-//! | is served, and has been preparing for [`PREPARE_TIME_MAX`] | `stuck` |
+//! | is served, and has been preparing for [`MAX_PREPARE_TIME`] | `stuck` |
 //! | is served | none |
 //! | is quarantined | `quarantined` |
 //! | is unowned, and no worker may own it | `unowned` |
 //! | has failed since it was last open | `failing` |
-//! | has not been open for [`UNSERVED_TIME_MAX`] | `unserved`, or `unowned` if it has no owner |
+//! | has not been open for [`MAX_UNSERVED_TIME`] | `unserved`, or `unowned` if it has no owner |
 //!
 //! The metadata has no times. So each controller notes in [`ShardTimers`] when it has published a
 //! phase. The times outlast a failover, and begin again only on a controller that restarts.
@@ -33,14 +33,14 @@ use super::{MAX_EXAMPLES, PartitionExample, PartitionList, Problem, ProblemKind,
 
 /// A handover takes less. With the session of a dead owner before it, an outage is reported within
 /// a session and ten seconds.
-const UNSERVED_TIME_MAX: Duration = Duration::from_secs(8);
+const MAX_UNSERVED_TIME: Duration = Duration::from_secs(8);
 
 /// Half of a worker's default timeout, so that a call that hangs is seen before the worker gives it
 /// up.
-const PREPARE_TIME_MAX: Duration = Duration::from_secs(60);
+const MAX_PREPARE_TIME: Duration = Duration::from_secs(60);
 
 /// A deletion can open a shard before it closes it.
-const DELETION_TIME_MAX: Duration = Duration::from_secs(30);
+const MAX_DELETION_TIME: Duration = Duration::from_secs(30);
 
 // `slow_controllers.rs` replaces this advice while commits are slow.
 pub(super) const UNOWNED_ADVICE: &str = "start or restore one that meets the placement rules";
@@ -73,7 +73,7 @@ impl ShardTimers {
         let since = |topic| (topic, self.deletions.get(&topic).copied().unwrap_or(now));
         self.deletions = image.topics_being_deleted().map(since).collect();
 
-        let is_recent = |(_, at): &(MonoTime, MonoTime)| now.since(*at) < UNSERVED_TIME_MAX;
+        let is_recent = |(_, at): &(MonoTime, MonoTime)| now.since(*at) < MAX_UNSERVED_TIME;
         while let Some(outdated) =
             self.reopened.first_entry().filter(|entry| !is_recent(entry.get()))
         {
@@ -97,7 +97,7 @@ impl ShardTimers {
                 };
                 self.unserved.entry(change.key).or_insert(since);
             } else if let Some(since) = self.unserved.remove(&change.key)
-                && now.since(since) >= UNSERVED_TIME_MAX
+                && now.since(since) >= MAX_UNSERVED_TIME
             {
                 self.reopened.insert(change.key, (since, now));
             }
@@ -111,10 +111,10 @@ impl ShardTimers {
     }
 
     pub(crate) fn overdue(&self, now: MonoTime) -> OverdueShards {
-        let unserved = self.unserved.iter().filter(|(_, at)| now.since(**at) >= UNSERVED_TIME_MAX);
-        let preparing = self.preparing.iter().filter(|(_, at)| now.since(**at) >= PREPARE_TIME_MAX);
+        let unserved = self.unserved.iter().filter(|(_, at)| now.since(**at) >= MAX_UNSERVED_TIME);
+        let preparing = self.preparing.iter().filter(|(_, at)| now.since(**at) >= MAX_PREPARE_TIME);
         let deletions =
-            self.deletions.iter().filter(|(_, at)| now.since(**at) >= DELETION_TIME_MAX);
+            self.deletions.iter().filter(|(_, at)| now.since(**at) >= MAX_DELETION_TIME);
         OverdueShards {
             shards: unserved.chain(preparing).map(|(id, at)| (*id, now.since(*at))).collect(),
             deletions: deletions.map(|(topic, _)| *topic).collect(),

@@ -7,7 +7,7 @@ use quorate_metadata::{Features, MetadataImage, NodeFeatures};
 use quorate_types::{NodeId, VersionRange};
 
 /// The nodes and the ranges that one sentence names. The others are counted.
-const NAMED_MAX: usize = 5;
+const MAX_NAMED: usize = 5;
 
 /// Sentences about the versions of the user's program and of quorate; none if all nodes support the
 /// same levels, and the highest is finalized. These notes do not count as problems, because a
@@ -62,7 +62,7 @@ fn note(
 }
 
 fn list(items: impl ExactSizeIterator<Item = String>, separator: &str) -> String {
-    let others = items.len().saturating_sub(NAMED_MAX);
-    let named = items.take(NAMED_MAX).collect::<Vec<_>>().join(separator);
+    let others = items.len().saturating_sub(MAX_NAMED);
+    let named = items.take(MAX_NAMED).collect::<Vec<_>>().join(separator);
     if others == 0 { named } else { format!("{named} and {others} more") }
 }

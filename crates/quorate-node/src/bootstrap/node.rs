@@ -27,7 +27,7 @@ use crate::sasl_logins::{LoginOutcome, SaslLogins};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// ApiVersions has only a few tagged fields, and no other request is decoded here.
-const ENTRIES_MAX: usize = 100;
+const MAX_ENTRIES: usize = 100;
 
 /// The listener to which peers connect.
 const PEER_LISTENER_INDEX: usize = 0;
@@ -163,7 +163,7 @@ impl DiscoveryNode {
             return;
         }
 
-        let mut reader = Reader::from_shared(frame).with_max_entries(ENTRIES_MAX);
+        let mut reader = Reader::from_shared(frame).with_max_entries(MAX_ENTRIES);
         let Ok(header) = RequestHeader::read_from(&mut reader) else {
             return self.connections.close_connection(conn);
         };

@@ -13,10 +13,10 @@ use quorate_types::{ErrorCode, MonoTime};
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The number of clusters that are reported in an interval. Requests can name any number of them.
-const CLUSTERS_MAX: usize = 8;
+const MAX_CLUSTERS: usize = 8;
 
 /// The number of characters of an id that are reported.
-const ID_CHARS_MAX: usize = 200;
+const MAX_ID_CHARS: usize = 200;
 
 /// The clusters that were reported recently.
 #[derive(Debug, Default)]
@@ -29,8 +29,8 @@ impl OtherClusters {
     /// if one is due.
     pub fn record_rejection(&mut self, now: MonoTime, own: &str, other: &str) -> Option<String> {
         self.reported_at.retain(|_, at| now.since(*at) < WARNING_INTERVAL);
-        let other: String = other.chars().take(ID_CHARS_MAX).collect();
-        if self.reported_at.contains_key(&other) || self.reported_at.len() >= CLUSTERS_MAX {
+        let other: String = other.chars().take(MAX_ID_CHARS).collect();
+        if self.reported_at.contains_key(&other) || self.reported_at.len() >= MAX_CLUSTERS {
             return None;
         }
 
@@ -114,7 +114,7 @@ mod tests {
         assert_eq!(others.record_rejection(start, "ours", "theirs"), None);
 
         let flood = (0..100).filter_map(|n| others.record_rejection(start, "ours", &n.to_string()));
-        assert_eq!(flood.count(), CLUSTERS_MAX - 1);
+        assert_eq!(flood.count(), MAX_CLUSTERS - 1);
         assert!(others.record_rejection(later, "ours", "theirs").is_some());
     }
 }

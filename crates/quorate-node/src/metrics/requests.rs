@@ -7,7 +7,7 @@ use quorate_protocol::messages::ApiKey;
 use super::Histogram;
 
 /// More versions than any API has; higher versions share the last counter.
-const VERSIONS_MAX: usize = 24;
+const MAX_VERSIONS: usize = 24;
 
 /// The completed requests of one API.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct RequestMetrics {
 
 #[derive(Debug, Clone, Copy, Default)]
 struct ApiCount {
-    by_version: [u64; VERSIONS_MAX],
+    by_version: [u64; MAX_VERSIONS],
     duration: Histogram,
 }
 
@@ -46,7 +46,7 @@ impl RequestCounts {
     pub(crate) fn record_request(&mut self, api: ApiKey, version: i16, duration: Duration) {
         if let Ok(index) = ApiKey::ALL.binary_search_by_key(&api.code(), |known| known.code()) {
             let count = &mut self.by_api[index];
-            let version = usize::try_from(version).unwrap_or(0).min(VERSIONS_MAX - 1);
+            let version = usize::try_from(version).unwrap_or(0).min(MAX_VERSIONS - 1);
             count.by_version[version] += 1;
             count.duration.record(duration);
         }

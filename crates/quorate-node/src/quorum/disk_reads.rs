@@ -15,7 +15,7 @@ use crate::disk::DiskJob;
 use crate::io::NodeOutput;
 
 /// The number of concurrent reads for peers. Each reads some megabytes at most.
-const PEER_READS_MAX: usize = 4;
+const MAX_PEER_READS: usize = 4;
 
 /// A running or queued read.
 #[derive(Debug)]
@@ -130,7 +130,7 @@ impl DiskReads {
     /// Whether a read for a peer would run at once.
     fn can_start_peer_read(&self) -> bool {
         self.running_reads.values().filter(|read| read.peer_request().is_some()).count()
-            < PEER_READS_MAX
+            < MAX_PEER_READS
     }
 }
 
@@ -165,7 +165,7 @@ mod tests {
         let mut reads = DiskReads::default();
         let started =
             (1..=100).filter(|request| start_snapshot_read(&mut reads, *request).is_some());
-        assert_eq!(started.count(), PEER_READS_MAX);
+        assert_eq!(started.count(), MAX_PEER_READS);
         let own = PendingRead::Committed { from: Offset(7) };
         let job = |token| DiskJob::Read { token, from: Offset(7), end: Offset(8), max_bytes: 1 };
         assert!(reads.start_read(own, job).is_some(), "own reads are not queued");

@@ -27,7 +27,7 @@ const CHANGE_MEMORY: Duration = Duration::from_secs(600);
 
 /// The longest cooldown during an outage. While nothing is served, another change of leader does
 /// little harm.
-const OUTAGE_COOLDOWN_MAX: Duration = Duration::from_secs(30);
+const MAX_OUTAGE_COOLDOWN: Duration = Duration::from_secs(30);
 
 /// The followers outperform a slow disk if they store `SLOW_APPEND_COUNT` appends in a row at least
 /// `SLOW_APPEND_RATIO` times as fast.
@@ -138,13 +138,13 @@ impl Handover {
         successor: NodeId,
         reason: &str,
     ) {
-        if !self.can_hand_over(local, now.mono, OUTAGE_COOLDOWN_MAX) {
+        if !self.can_hand_over(local, now.mono, MAX_OUTAGE_COOLDOWN) {
             return;
         }
 
         // The failure of a transfer long ago says nothing about the next transfer.
         let started_at = self.cooldown.transfer_started_at;
-        match started_at.filter(|at| now.mono.since(*at) < OUTAGE_COOLDOWN_MAX) {
+        match started_at.filter(|at| now.mono.since(*at) < MAX_OUTAGE_COOLDOWN) {
             None => {
                 self.cooldown.transfer_started_at = Some(now.mono);
                 outbox.warn(format!(

@@ -66,7 +66,7 @@ const REFUSAL: ErrorCode = ErrorCode::BrokerNotAvailable;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The number of nodes that are warned about in that time. Their ids come from the network.
-const WARNED_NODES_MAX: usize = 100;
+const MAX_WARNED_NODES: usize = 100;
 
 type PeerResult = Result<PeerResponse<Bytes>, RpcError>;
 
@@ -282,7 +282,7 @@ impl RecoveryChecker<'_> {
     fn warn_about(&mut self, now: Now, id: NodeId, warning: String) {
         let next_warnings = &mut self.checks.next_warnings;
         next_warnings.retain(|_, due| *due > now.mono);
-        if next_warnings.contains_key(&id) || next_warnings.len() >= WARNED_NODES_MAX {
+        if next_warnings.contains_key(&id) || next_warnings.len() >= MAX_WARNED_NODES {
             return;
         }
 

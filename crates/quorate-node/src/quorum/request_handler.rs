@@ -17,7 +17,7 @@ use super::local_replica::LocalReplica;
 use super::outbox::Outbox;
 use super::reader_speed::Speed;
 use super::recovered_log::add_recovery_tag;
-use super::response_budget::{ResponseBudget, SMALL_BYTES_MAX, UnreadResponse, WaitingResponse};
+use super::response_budget::{MAX_SMALL_BYTES, ResponseBudget, UnreadResponse, WaitingResponse};
 use super::responses::{
     fetch_response_to_wire, fetch_snapshot_response_to_wire, first_version_with_endpoints,
     leadership_in_response, response_to_wire,
@@ -295,7 +295,7 @@ impl RequestHandler<'_> {
             // No records follow a large response until the voter has acknowledged it. Several large
             // responses would clog a narrow link, and an election would discard all of them.
             if let Some(&EncodedBatch { end, .. }) = records.last() {
-                if bytes <= SMALL_BYTES_MAX {
+                if bytes <= MAX_SMALL_BYTES {
                     self.outbox.send_to_raft(RaftInput::RecordsSent { to, end });
                 } else if let Some(conn) = request.reader {
                     self.requests.window_connections.entry(conn).and_modify(|large| *large = end);
@@ -503,12 +503,12 @@ impl RequestHandler<'_> {
         match response {
             UnreadResponse::Fetch(rpc::FetchResponse {
                 body: FetchResult::Records(range), ..
-            }) => self.local.batch_cache.has_within(range.start, range.end, SMALL_BYTES_MAX),
+            }) => self.local.batch_cache.has_within(range.start, range.end, MAX_SMALL_BYTES),
             UnreadResponse::Fetch(_) => true,
             UnreadResponse::Snapshot(response) => {
                 let rest = response.size.saturating_sub(response.position);
                 !response.error.is_none()
-                    || rest.min(response.max_bytes.into()) <= SMALL_BYTES_MAX as u64
+                    || rest.min(response.max_bytes.into()) <= MAX_SMALL_BYTES as u64
             }
         }
     }

@@ -30,10 +30,10 @@ use super::send_window::SendWindow;
 use crate::io::ConnId;
 
 /// The bytes of a small response. A socket accepts them at once, so they need no memory.
-pub(super) const SMALL_BYTES_MAX: usize = 16 << 10;
+pub(super) const MAX_SMALL_BYTES: usize = 16 << 10;
 
 /// A reader sends its next request within this time after a shortened response.
-const ABSENCE_MAX: Duration = Duration::from_millis(250);
+const MAX_ABSENCE: Duration = Duration::from_millis(250);
 
 /// A reader that has given up a transfer connects again within this time.
 const RECONNECT_TIME: Duration = Duration::from_secs(5);
@@ -186,7 +186,7 @@ impl ResponseBudget {
         bytes: usize,
         default_speed: impl FnOnce() -> Speed,
     ) {
-        let reader = if bytes > SMALL_BYTES_MAX { self.readers.get_mut(&conn) } else { None };
+        let reader = if bytes > MAX_SMALL_BYTES { self.readers.get_mut(&conn) } else { None };
         let Some(reader) = reader else {
             return self.window.release(conn);
         };
@@ -304,7 +304,7 @@ impl ResponseBudget {
             // Otherwise readers could wait for each other's absences in turn, and block the queue
             // although nothing is in flight.
             if !self.window.has_room(id) {
-                queue.absent.insert(place, until + ABSENCE_MAX);
+                queue.absent.insert(place, until + MAX_ABSENCE);
             }
         }
         Some((expired, place.since))

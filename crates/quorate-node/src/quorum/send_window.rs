@@ -21,14 +21,14 @@ use super::response_budget::QueueId;
 use crate::io::ConnId;
 
 /// All queues together can take about half of the default memory for connections.
-const WINDOW_MIN: usize = 2 << 20;
-const WINDOW_MAX: usize = 8 << 20;
+const MIN_WINDOW: usize = 2 << 20;
+const MAX_WINDOW: usize = 8 << 20;
 
 /// So many full responses fill the largest window.
 const MAX_RETRIES_IN_FLIGHT: usize = 8;
 
 /// Half of Kafka's request timeout. A fetch also waits for its turn, and the window overshoots.
-const TRANSFER_TIME_MAX: Duration = Duration::from_secs(1);
+const MAX_TRANSFER_TIME: Duration = Duration::from_secs(1);
 
 /// A reader without such a deadline is also in time at this rate. Its own link may be the limit,
 /// and then a smaller window would only make the others wait.
@@ -59,7 +59,7 @@ impl Default for SendWindow {
     fn default() -> SendWindow {
         SendWindow {
             in_flight: BTreeMap::new(),
-            size: WINDOW_MIN,
+            size: MIN_WINDOW,
             retries: 0,
             last_sent_at: MonoTime::ZERO,
         }
@@ -75,14 +75,14 @@ impl SendWindow {
         }
 
         all.map(|transfer| transfer.bytes).sum::<usize>() < self.size
-            || own.map(|transfer| transfer.bytes).sum::<usize>() < WINDOW_MIN
+            || own.map(|transfer| transfer.bytes).sum::<usize>() < MIN_WINDOW
     }
 
     /// Reserves room for a response of about `bytes` whose turn has come.
     pub(super) fn reserve(&mut self, now: MonoTime, reader: ConnId, queue: QueueId, bytes: usize) {
         debug_assert!(self.has_room(queue), "a response exceeds the window");
         if now.since(self.last_sent_at) >= IDLE_TIME {
-            self.size = WINDOW_MIN;
+            self.size = MIN_WINDOW;
             self.retries = 0;
         }
         self.last_sent_at = now;
@@ -110,9 +110,9 @@ impl SendWindow {
 
         let has_sufficient_rate =
             time <= Duration::from_secs(bytes as u64) / SUFFICIENT_BYTES_PER_SECOND;
-        let is_fast = time <= TRANSFER_TIME_MAX || (has_sufficient_rate && !has_deadline);
+        let is_fast = time <= MAX_TRANSFER_TIME || (has_sufficient_rate && !has_deadline);
         let size = if is_fast { self.size + bytes / 2 } else { self.size.saturating_sub(bytes) };
-        self.size = size.clamp(WINDOW_MIN, WINDOW_MAX);
+        self.size = size.clamp(MIN_WINDOW, MAX_WINDOW);
     }
 
     /// A reader that had given up has now received its response.
@@ -128,7 +128,7 @@ impl SendWindow {
         self.in_flight.retain(|_, transfer| {
             let has_timed_out = transfer.expires_at.is_some_and(|at| at <= now);
             if has_timed_out {
-                self.size = self.size.saturating_sub(transfer.bytes).max(WINDOW_MIN);
+                self.size = self.size.saturating_sub(transfer.bytes).max(MIN_WINDOW);
             }
             !has_timed_out
         });

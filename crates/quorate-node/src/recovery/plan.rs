@@ -33,13 +33,13 @@ const REPLACEABLE_SECONDS: i64 = 24 * 60 * 60;
 const OFFSETS_PER_EPOCH: i64 = 100_000;
 
 /// Nodes follow no larger epoch unless they are close to it already.
-const EPOCH_MAX: i32 = i32::MAX / 2;
+const MAX_EPOCH: i32 = i32::MAX / 2;
 
 /// Nodes accept offsets up to twice this limit.
-const OFFSET_MAX: i64 = i64::MAX / 4;
+const MAX_OFFSET: i64 = i64::MAX / 4;
 
 /// The number of recoveries that a log remembers.
-const RECOVERIES_MAX: usize = 100;
+const MAX_RECOVERIES: usize = 100;
 
 /// A surviving copy of the log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -122,7 +122,7 @@ impl RecoveryPlan {
         let by_clock = clock_epoch(now) + 2 * margin * earlier_count as i64;
         let epoch = (i64::from(seen_epoch.0) + margin).max(by_clock);
         let epoch = Epoch(i32::try_from(epoch).unwrap_or(i32::MAX));
-        if epoch.0 > EPOCH_MAX || seen_offset.0 > OFFSET_MAX {
+        if epoch.0 > MAX_EPOCH || seen_offset.0 > MAX_OFFSET {
             return Err(RecoverError::OutOfRange { epoch });
         }
         let offset = (seen_offset + RecoveryMargins::MIN.offsets)
@@ -131,7 +131,7 @@ impl RecoveryPlan {
         let (chosen, replaced) = choose_sources(sources, now)?;
         let source = &sources[chosen];
         let mut earlier_points = followed_points(sources, source.end).to_vec();
-        earlier_points.drain(..earlier_points.len().saturating_sub(RECOVERIES_MAX - 1));
+        earlier_points.drain(..earlier_points.len().saturating_sub(MAX_RECOVERIES - 1));
 
         let mut old_voters: BTreeSet<NodeId> = source.voters.iter().copied().collect();
         let mut replaced_points = Vec::new();

@@ -32,7 +32,7 @@ const SPARE_MOVES: usize = 2048;
 
 /// Larger loads count as this one, so that thousands of false ones do not saturate the sum of a
 /// worker.
-const LOAD_MAX: u64 = 1 << 50;
+const MAX_LOAD: u64 = 1 << 50;
 
 /// An idle shard still costs memory, and has to be opened if its worker dies. So no shard counts
 /// less than a typical one divided by this.
@@ -114,7 +114,7 @@ impl<'a> Shards<'a> {
             let typical = typical_loads[topic_number];
             let idle = (typical / IDLE_LOAD_DIVISOR).max(1);
             for shard in &topic.shards {
-                let load = shard.load.unwrap_or(typical).clamp(idle, LOAD_MAX);
+                let load = shard.load.unwrap_or(typical).clamp(idle, MAX_LOAD);
                 let worker = shard.target.unwrap_or(shard.owner);
                 let is_movable = shard.is_movable && shard.target.is_none();
                 let Some(at) = this.position(worker) else { continue };
@@ -324,7 +324,7 @@ impl<'a> Shards<'a> {
 fn winsorized_mean(mut loads: Vec<u64>, worker_count: usize) -> Option<u64> {
     let outlier_count = worker_count.saturating_sub(1).min(loads.len() / 2);
     let position = loads.len().checked_sub(outlier_count + 1)?;
-    let limit = LOAD_MAX.min(*loads.select_nth_unstable(position).1);
+    let limit = MAX_LOAD.min(*loads.select_nth_unstable(position).1);
 
     let total = loads.iter().map(|load| limit.min(*load)).fold(0, u64::saturating_add);
     Some(total.div_ceil(loads.len() as u64))

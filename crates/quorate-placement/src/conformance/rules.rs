@@ -11,7 +11,7 @@ use crate::placer::{PlacementError, UsableBroker};
 
 /// How many placements a search tries. It is enough for the small random clusters. In a
 /// larger one a fault may be missed, but none is invented.
-const SEARCH_STEPS_MAX: usize = 3000;
+const MAX_SEARCH_STEPS: usize = 3000;
 
 /// The longest list of replicas whose rules are checked.
 const MAX_REPLICAS: usize = 20;
@@ -124,7 +124,7 @@ impl<'a> PlacerCall<'a> {
             if is_wanted(self.violation_count(replicas)) {
                 found = Some(ids(replicas.iter().copied()));
             }
-            if found.is_some() || steps == SEARCH_STEPS_MAX {
+            if found.is_some() || steps == MAX_SEARCH_STEPS {
                 return ControlFlow::Break(());
             }
             ControlFlow::Continue(())

@@ -17,7 +17,7 @@ use crate::striped::StripedPlacer;
 use crate::topic::TopicDescriber;
 
 /// How many labels or values a reason lists.
-const LISTED_MAX: usize = 10;
+const MAX_LISTED: usize = 10;
 
 /// Places replicas by the labels and weights of brokers, as the configurations of the topic say.
 ///
@@ -243,8 +243,8 @@ fn select_pool(
 /// have.
 fn describe(brokers: &[UsableBroker], label: &str) -> String {
     let list = |items: BTreeSet<&str>| {
-        let more = if items.len() > LISTED_MAX { ", ..." } else { "" };
-        items.into_iter().take(LISTED_MAX).collect::<Vec<_>>().join(", ") + more
+        let more = if items.len() > MAX_LISTED { ", ..." } else { "" };
+        items.into_iter().take(MAX_LISTED).collect::<Vec<_>>().join(", ") + more
     };
     let values: BTreeSet<&str> = brokers.iter().filter_map(|broker| broker.label(label)).collect();
     if !values.is_empty() {

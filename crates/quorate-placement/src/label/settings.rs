@@ -8,7 +8,7 @@ use crate::topic::TopicDescriber;
 
 /// The most labels in one configuration. Each one costs time for every replica that is placed or
 /// checked.
-const LABELS_MAX: usize = 16;
+const MAX_LABELS: usize = 16;
 
 /// A topic configuration of [`LabelPlacer`] has a value that it cannot parse.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -150,8 +150,8 @@ fn parse_list<T>(text: &str, parse: fn(&str) -> Result<T, String>) -> Result<Vec
     if text.trim().is_empty() {
         return Ok(Vec::new());
     }
-    if text.split(',').count() > LABELS_MAX {
-        return Err(format!("it names more than {LABELS_MAX} labels"));
+    if text.split(',').count() > MAX_LABELS {
+        return Err(format!("it names more than {MAX_LABELS} labels"));
     }
     text.split(',').map(|item| parse(item.trim())).collect()
 }

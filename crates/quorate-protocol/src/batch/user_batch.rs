@@ -17,7 +17,7 @@ use super::{BATCH_HEADER_BYTES, BatchError, ScannedRecord};
 const LOG_APPEND_TIME_BIT: i16 = 0x08;
 const TRANSACTIONAL_BIT: i16 = 0x10;
 /// The id of zstd, Kafka's newest compression codec.
-const CODEC_MAX: u8 = 4;
+const MAX_CODEC: u8 = 4;
 
 /// The idempotent producer of a batch, and the position of the batch among the producer's batches
 /// (KIP-98).
@@ -253,7 +253,7 @@ impl UserBatch {
         if i64::from(header.record_count) != header.offset_count {
             return field("record count", header.record_count);
         }
-        if header.codec() > CODEC_MAX {
+        if header.codec() > MAX_CODEC {
             return field("compression codec", i32::from(header.codec()));
         }
         if let Some(producer) = header.producer.filter(|producer| producer.base_sequence < 0) {

@@ -7,7 +7,7 @@ use crate::codec::{
 
 /// Kafka defines no tagged field of a header. Headers are decoded before any permission is checked,
 /// so that must be fast.
-const HEADER_TAGS_MAX: usize = 100;
+const MAX_HEADER_TAGS: usize = 100;
 
 /// The header of a request.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
@@ -49,8 +49,8 @@ impl RequestHeader {
             let mut count = 0;
             header.unknown_tags = reader.read_tags(|_, reader| {
                 count += 1;
-                if count > HEADER_TAGS_MAX {
-                    let kind = DecodeErrorKind::TooManyEntries { max: HEADER_TAGS_MAX };
+                if count > MAX_HEADER_TAGS {
+                    let kind = DecodeErrorKind::TooManyEntries { max: MAX_HEADER_TAGS };
                     return Err(reader.error(kind).in_field("RequestHeader.unknown_tags"));
                 }
                 Ok(false)

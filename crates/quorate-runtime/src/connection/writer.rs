@@ -21,7 +21,7 @@ use super::EncryptedStream;
 use super::flow_control::FlowControl;
 
 /// The maximum size of frames that are copied to be written together.
-const COPY_BYTES_MAX: usize = 16 * 1024;
+const MAX_COPY_BYTES: usize = 16 * 1024;
 
 /// The approximate maximum of copied bytes per write.
 const WRITE_BYTES: usize = 64 * 1024;
@@ -164,9 +164,9 @@ impl FrameSender {
 /// bytes.
 fn try_write(socket: &OwnedWriteHalf, frames: &[Bytes]) -> io::Result<usize> {
     let bytes: usize = frames.iter().map(|frame| 4 + frame.len()).sum();
-    let mut joined = Vec::with_capacity(bytes.min(4 + COPY_BYTES_MAX));
+    let mut joined = Vec::with_capacity(bytes.min(4 + MAX_COPY_BYTES));
     for frame in frames {
-        if joined.len() + frame.len() > COPY_BYTES_MAX {
+        if joined.len() + frame.len() > MAX_COPY_BYTES {
             break;
         }
         joined.extend_from_slice(&length_prefix(frame)?);
@@ -221,7 +221,7 @@ impl FrameWriter {
             let prefix = length_prefix(&frame)?;
             small.extend_from_slice(prefix.get(written..).unwrap_or_default());
             let rest = frame.get(written.saturating_sub(4)..).unwrap_or_default();
-            if rest.len() <= COPY_BYTES_MAX {
+            if rest.len() <= MAX_COPY_BYTES {
                 small.extend_from_slice(rest);
             } else {
                 self.write_all(&small).await?;
@@ -297,7 +297,7 @@ mod tests {
 
     /// The n-th frame, of a size that depends on it.
     fn frame(n: usize) -> Bytes {
-        let size = [10, 300, COPY_BYTES_MAX, COPY_BYTES_MAX + 1, 200_000][n % 5];
+        let size = [10, 300, MAX_COPY_BYTES, MAX_COPY_BYTES + 1, 200_000][n % 5];
         Bytes::from(vec![n as u8; size])
     }
 

@@ -26,7 +26,7 @@ pub const MAX_CONNECTIONS: usize = 256;
 /// At most this many connections are accepted in each [`ACCEPT_INTERVAL`]. So a flood cannot use up
 /// the CPU quota of a container, and every connection has more than 50 ms before newer ones replace
 /// it.
-const ACCEPTS_MAX: usize = 10;
+const MAX_ACCEPTS: usize = 10;
 const ACCEPT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The pause after an error, such as a lack of file descriptors.
@@ -39,7 +39,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum size of a request's header. Browsers send the cookies of all ports of a host.
-const HEADER_BYTES_MAX: usize = 32 * 1024;
+const MAX_HEADER_BYTES: usize = 32 * 1024;
 
 struct OpenConnection {
     task: AbortHandle,
@@ -52,7 +52,7 @@ pub(super) async fn accept_connections(socket: TcpListener, content: &Arc<Conten
     let mut open: VecDeque<OpenConnection> = VecDeque::new();
     loop {
         let interval_end = Instant::now() + ACCEPT_INTERVAL;
-        for _ in 0..ACCEPTS_MAX {
+        for _ in 0..MAX_ACCEPTS {
             let stream = match socket.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
@@ -104,7 +104,7 @@ async fn serve_connection(stream: TcpStream, content: Arc<Content>, has_request:
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(REQUEST_TIMEOUT)
-        .max_buf_size(HEADER_BYTES_MAX)
+        .max_buf_size(MAX_HEADER_BYTES)
         .half_close(true)
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);

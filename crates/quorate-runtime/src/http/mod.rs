@@ -71,7 +71,7 @@ use crate::node_handle::{MetricsReader, spawn_thread};
 const BACKLOG: u32 = 1024;
 
 /// How long a status is reused.
-const STATUS_AGE_MAX: Duration = Duration::from_secs(1);
+const MAX_STATUS_AGE: Duration = Duration::from_secs(1);
 
 /// What the listener serves of a node, at one time.
 ///
@@ -151,7 +151,7 @@ impl Content {
         };
         tokio::join!(
             self.metrics.run(&self.sampler, Duration::ZERO, metrics_text),
-            self.status.run(&self.sampler, STATUS_AGE_MAX, |report| report.status_json()),
+            self.status.run(&self.sampler, MAX_STATUS_AGE, |report| report.status_json()),
         );
     }
 }

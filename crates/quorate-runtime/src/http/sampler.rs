@@ -12,18 +12,18 @@ use super::NodeReport;
 use crate::node_handle::MetricsReader;
 
 /// The time between two samples if nobody asks for metrics.
-const INTERVAL_MAX: Duration = Duration::from_millis(500);
+const MAX_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The time between two samples however many clients ask.
-pub(super) const INTERVAL_MIN: Duration = Duration::from_millis(50);
+pub(super) const MIN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An event loop that is silent for this long makes the node not ready. Its peers replace a leader
 /// after that time.
-pub(super) const READY_SILENCE_MAX: Duration = Duration::from_secs(2);
+pub(super) const MAX_READY_SILENCE: Duration = Duration::from_secs(2);
 
 /// An event loop that is silent for this long hangs. A node loads its log and its snapshot in many
 /// short rounds, so their size does not matter.
-pub(super) const LIVE_SILENCE_MAX: Duration = Duration::from_secs(15);
+pub(super) const MAX_LIVE_SILENCE: Duration = Duration::from_secs(15);
 
 /// How long a request waits for a new sample.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -86,14 +86,14 @@ impl SampledState {
 
     /// The last sample, unless it is outdated.
     fn recent_sample(&self, now: Instant) -> Result<Arc<Sample>, Unavailable> {
-        self.check_event_loop(now, READY_SILENCE_MAX)?;
+        self.check_event_loop(now, MAX_READY_SILENCE)?;
         self.sample.clone().ok_or_else(|| Unavailable::Starting(self.starting_reason.clone()))
     }
 
     /// Why the node is live. That never depends on peers, because a restart does not bring them
     /// back.
     pub(super) fn liveness(&self, now: Instant) -> Result<String, Unavailable> {
-        self.check_event_loop(now, LIVE_SILENCE_MAX)?;
+        self.check_event_loop(now, MAX_LIVE_SILENCE)?;
         Ok(match self.recent_sample(now) {
             Ok(_) => "the event loop runs".to_owned(),
             Err(reason) => reason.to_string(),
@@ -143,8 +143,8 @@ impl Sampler {
             });
             self.state.send_modify(|state| (state.sample, state.pending_since) = (sample, None));
 
-            sleep(INTERVAL_MIN).await;
-            let _ = timeout(INTERVAL_MAX - INTERVAL_MIN, self.wants_sample.notified()).await;
+            sleep(MIN_INTERVAL).await;
+            let _ = timeout(MAX_INTERVAL - MIN_INTERVAL, self.wants_sample.notified()).await;
         }
     }
 

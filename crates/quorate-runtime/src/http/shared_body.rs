@@ -15,7 +15,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Further requests get the last body. Otherwise a flood would fill all connections with waiting
 /// requests, and each new one would reset an older one.
-pub(super) const WAITING_REQUESTS_MAX: usize = 32;
+pub(super) const MAX_WAITING_REQUESTS: usize = 32;
 
 /// `None` if the node has no such body.
 type BodyResult = Result<Option<Bytes>, Unavailable>;
@@ -37,7 +37,7 @@ impl SharedBody {
         *self.requested_at.lock() = Some(now);
         self.has_request.notify_one();
 
-        if self.last.receiver_count() > WAITING_REQUESTS_MAX
+        if self.last.receiver_count() > MAX_WAITING_REQUESTS
             && let Some((body, _)) = &*bodies.borrow()
         {
             return body.clone();

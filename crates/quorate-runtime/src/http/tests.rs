@@ -15,8 +15,8 @@ use quorate_storage::vfs::MemVfs;
 use quorate_storage::{LogConfig, MetadataLog};
 use quorate_types::MonoTime;
 
-use super::sampler::{INTERVAL_MIN, LIVE_SILENCE_MAX, Unavailable};
-use super::shared_body::WAITING_REQUESTS_MAX;
+use super::sampler::{MAX_LIVE_SILENCE, MIN_INTERVAL, Unavailable};
+use super::shared_body::MAX_WAITING_REQUESTS;
 use super::*;
 use crate::{Clock, Limits, NodeHandle, RuntimeConfig, Sockets};
 
@@ -154,8 +154,8 @@ fn a_hanging_event_loop_is_first_not_ready_and_then_not_live() {
     {
         let state = server.0.content.sampler.state.borrow();
         let after = |silence| state.liveness(state.pending_since.unwrap() + silence);
-        assert!(after(LIVE_SILENCE_MAX - Duration::from_millis(1)).is_ok());
-        assert_eq!(after(LIVE_SILENCE_MAX), Err(Unavailable::Silent(LIVE_SILENCE_MAX)));
+        assert!(after(MAX_LIVE_SILENCE - Duration::from_millis(1)).is_ok());
+        assert_eq!(after(MAX_LIVE_SILENCE), Err(Unavailable::Silent(MAX_LIVE_SILENCE)));
     }
 
     drop(hang);
@@ -190,7 +190,7 @@ fn many_requests_cause_few_samples_and_statuses() {
     let samples = controls.sample_count.load(Ordering::SeqCst) as f64;
     let statuses = controls.status_count.load(Ordering::SeqCst) as f64;
     let elapsed = started_at.elapsed();
-    assert!(samples <= 1.0 + elapsed.div_duration_f64(INTERVAL_MIN), "{samples} in {elapsed:?}");
+    assert!(samples <= 1.0 + elapsed.div_duration_f64(MIN_INTERVAL), "{samples} in {elapsed:?}");
     assert!(statuses <= 1.0 + elapsed.as_secs_f64(), "{statuses} in {elapsed:?}");
 }
 
@@ -243,7 +243,7 @@ fn a_request_gets_the_last_body_while_too_many_wait() {
         drop(send(&server, request));
         controls.status_count.load(Ordering::SeqCst) == 2
     });
-    let _waiting: Vec<_> = (0..2 * WAITING_REQUESTS_MAX).map(|_| send(&server, request)).collect();
+    let _waiting: Vec<_> = (0..2 * MAX_WAITING_REQUESTS).map(|_| send(&server, request)).collect();
     assert_eq!(get(&server, "/status.json"), (200, "{}".to_owned()));
 }
 

@@ -11,7 +11,7 @@ use quorate_sim::CheckResult;
 use quorate_types::{MonoTime, NodeId, Offset};
 
 use super::linearizability::response_json;
-use super::world::{OPERATIONS_PER_CLIENT, PAUSE_MAX, World};
+use super::world::{MAX_PAUSE, OPERATIONS_PER_CLIENT, World};
 use crate::RequestError;
 use crate::client::{ATTEMPT_TIMEOUT, RETRY_BACKOFF};
 use crate::client_request::{
@@ -268,7 +268,7 @@ impl<S: StateMachine> World<'_, S> {
         self.note(|| text);
         let begun = self.operations.iter().filter(|operation| operation.client == client);
         if begun.count() < OPERATIONS_PER_CLIENT {
-            self.schedule(PAUSE_MAX, ClientEvent::Begin { client });
+            self.schedule(MAX_PAUSE, ClientEvent::Begin { client });
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::state_machine::{HandlerCall, StateMachine};
 const EVENTUALLY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// At the end of a run a node may miss what was handled within this time, because ticks never end.
-const NODE_LAG_MAX: Duration = Duration::from_secs(3);
+const MAX_NODE_LAG: Duration = Duration::from_secs(3);
 
 /// Checks the snapshot and the invariants after each committed change and each tick, in the order
 /// of the log.
@@ -85,7 +85,7 @@ pub(super) fn check_nodes<S: StateMachine<State: PartialEq + Debug>>(
     world: &World<'_, S>,
     model: &Model<S>,
 ) -> Result<(), String> {
-    let is_due = |call: &&HandlerCall| call.at + NODE_LAG_MAX <= world.simulation.now;
+    let is_due = |call: &&HandlerCall| call.at + MAX_NODE_LAG <= world.simulation.now;
     let due_end = model.committed_calls.iter().filter(is_due).map(|call| call.end).max();
     for (id, committed) in &world.simulation.cluster.committed_states {
         let CommittedState { state, end: Offset(end) } = committed.borrow().to_state();

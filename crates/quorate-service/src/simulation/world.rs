@@ -33,7 +33,7 @@ const TIMING: Timing = Timing {
     costs: CpuCosts { per_frame: Duration::ZERO, per_record: Duration::ZERO },
 };
 /// The longest pause of a client between two operations, and between two faults.
-pub(super) const PAUSE_MAX: Duration = Duration::from_millis(800);
+pub(super) const MAX_PAUSE: Duration = Duration::from_millis(800);
 /// About how long the bootstrap takes.
 const BOOTSTRAP_TIME: Duration = Duration::from_millis(150);
 /// After the faults all operations must end within this time.
@@ -86,7 +86,7 @@ impl<'a, S: StateMachine> World<'a, S> {
         self.start().map_err(|violation| violation.to_string())?;
         for (index, fault) in faults.iter().enumerate() {
             let hits_bootstrap = index == 0 && self.simulation.rng.one_in(2);
-            let pause_max = if hits_bootstrap { BOOTSTRAP_TIME } else { PAUSE_MAX };
+            let pause_max = if hits_bootstrap { BOOTSTRAP_TIME } else { MAX_PAUSE };
             let pause = self.simulation.rng.duration(Duration::ZERO, pause_max);
             self.run_for(pause)?;
             self.inject_fault(*fault).map_err(|violation| violation.to_string())?;
@@ -96,7 +96,7 @@ impl<'a, S: StateMachine> World<'a, S> {
         }
         let end = self.simulation.now + RECOVERY_TIMEOUT;
         while self.simulation.now < end && !(self.is_done() && self.are_all_voters()) {
-            self.run_for(PAUSE_MAX)?;
+            self.run_for(MAX_PAUSE)?;
         }
         if self.is_done() && !self.are_all_voters() {
             return Err("a node has not become a voter after the faults".to_owned());
@@ -111,7 +111,7 @@ impl<'a, S: StateMachine> World<'a, S> {
             self.simulation.add_replica(MachineRole::Controller, &spec)?;
         }
         for client in 0..CLIENT_COUNT {
-            self.schedule(PAUSE_MAX, ClientEvent::Begin { client });
+            self.schedule(MAX_PAUSE, ClientEvent::Begin { client });
         }
         Ok(())
     }

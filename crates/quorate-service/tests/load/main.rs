@@ -25,7 +25,7 @@ use tempfile::TempDir;
 use common::{free_port, peers};
 
 /// What the guide promises besides the state, one decoded request and the remembered requests.
-const MEMORY_MIB_MAX: usize = 384;
+const MAX_MEMORY_MIB: usize = 384;
 
 /// A decoded row and its allocation. The request, its record and the copies of the state have about
 /// eight of each.
@@ -151,7 +151,7 @@ fn floods() -> Vec<Flood> {
 impl Flood {
     fn memory_mib_max(&self) -> usize {
         let row_count = if let Work::Store(rows) = &self.work { rows.len() } else { 0 };
-        MEMORY_MIB_MAX + row_count * ROW_BYTES / (1024 * 1024)
+        MAX_MEMORY_MIB + row_count * ROW_BYTES / (1024 * 1024)
     }
 
     /// Floods the nodes in turn, until the time is over or one has too much memory.

@@ -2,7 +2,7 @@
 
 use quorate_types::NodeId;
 
-use super::SHORT_TIMER_MAX;
+use super::MAX_SHORT_TIMER;
 use super::fingerprint::{NodeRenaming, REQUESTS_PER_CALLER, mix_hash};
 use super::invariants::Coverage;
 use super::node::{ModelNode, add_voter_request, remove_voter_request};
@@ -190,7 +190,7 @@ impl ClusterModel {
             let view = self.view(state.node(node));
             let others = self.node_ids().filter(|other| *other != node);
             let has_short_timer =
-                view.time_until_timeout.is_some_and(|wait| wait < SHORT_TIMER_MAX);
+                view.time_until_timeout.is_some_and(|wait| wait < MAX_SHORT_TIMER);
             for (is_possible, event) in [
                 (view.has_unsynced_ops, ModelEvent::Sync),
                 (view.has_unsynced_ops, ModelEvent::SyncAll),

@@ -20,7 +20,7 @@ use std::any::type_name;
 use quorate_raft::{Config, DiskSeq, OutboundId, RequestId};
 use quorate_types::{MonoTime, NodeId, Rng};
 
-use super::SHORT_TIMER_MAX;
+use super::MAX_SHORT_TIMER;
 
 /// The number of pending requests of one caller at a node.
 pub const REQUESTS_PER_CALLER: u64 = 16;
@@ -266,7 +266,7 @@ impl DebugParser<'_> {
             let time = MonoTime(number.parse().ok()?);
             match time.since(context.now) {
                 _ if time <= context.now => PASSED_TIME_HASH,
-                wait if wait < SHORT_TIMER_MAX => PASSED_TIME_HASH + 1,
+                wait if wait < MAX_SHORT_TIMER => PASSED_TIME_HASH + 1,
                 _ => PASSED_TIME_HASH + 2,
             }
         } else if is_type::<DiskSeq>(name) {

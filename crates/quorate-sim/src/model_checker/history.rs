@@ -167,11 +167,11 @@ impl HistoryWriter {
 
     /// Writes the steps of a quiet network as comments.
     fn write_quiet_steps(&mut self, cluster: &mut ClusterModel, state: &ClusterState) {
-        const STEPS_MAX: usize = 100;
+        const MAX_STEPS: usize = 100;
         self.write_line(format_args!("quiet"));
         let (actions, verdict) = cluster.quiet_steps(state);
         let mut state = *state;
-        for action in actions.iter().take(STEPS_MAX) {
+        for action in actions.iter().take(MAX_STEPS) {
             let message = describe_action(cluster, &state, *action).unwrap_or_default();
             self.write_line(format_args!("# {:<14} # {message}", format_action(&state, *action)));
             let Ok(Some(next)) = cluster.apply(&state, *action) else {

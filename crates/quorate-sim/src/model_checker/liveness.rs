@@ -7,7 +7,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use super::SHORT_TIMER_MAX;
+use super::MAX_SHORT_TIMER;
 use super::cluster_model::{ClusterModel, ModelAction};
 use super::log::EpochLog;
 use super::scope::EventBudget;
@@ -184,7 +184,7 @@ impl ClusterModel {
         // the next long timer expires.
         let is_new = quiet.seen.insert(self.fingerprint(state));
         let short =
-            |view: &NodeView| view.time_until_timeout.filter(|wait| *wait < SHORT_TIMER_MAX);
+            |view: &NodeView| view.time_until_timeout.filter(|wait| *wait < MAX_SHORT_TIMER);
         if is_new && let Some((at, node)) = next(&quiet.last_timeouts[0], &short) {
             quiet.last_timeouts[0][usize::from(node) - 1] = at;
             return ModelAction::Event(node, ModelEvent::NextTimeout);
@@ -194,7 +194,7 @@ impl ClusterModel {
         // The timeout of a leader without its followers is longer than that of followers without a
         // leader.
         let long = |view: &NodeView| {
-            view.time_until_timeout.map(|_| SHORT_TIMER_MAX * if view.leads { 30 } else { 15 })
+            view.time_until_timeout.map(|_| MAX_SHORT_TIMER * if view.leads { 30 } else { 15 })
         };
         let (at, node) = next(&quiet.last_timeouts[1], &long).expect("some node has a timer");
         quiet.last_timeouts[1][usize::from(node) - 1] = at;

@@ -59,4 +59,4 @@ pub use scope::{EventBudget, ScopeError, SearchScope};
 pub use search::{SearchReport, search};
 
 /// Shorter timers are short ones, all others are long.
-const SHORT_TIMER_MAX: Duration = Duration::from_secs(1);
+const MAX_SHORT_TIMER: Duration = Duration::from_secs(1);

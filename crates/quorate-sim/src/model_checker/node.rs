@@ -14,7 +14,7 @@ use quorate_types::{
     VoterSet,
 };
 
-use super::SHORT_TIMER_MAX;
+use super::MAX_SHORT_TIMER;
 use super::disk::{FileChange, ModelBatch, NodeDisk, NodeFiles, Payload, SNAPSHOT_BYTES};
 use super::fingerprint::{
     FingerprintContext, NodeRenaming, REQUESTS_PER_CALLER, fingerprint, mix_hash,
@@ -185,7 +185,7 @@ impl ModelNode {
                 };
                 self.now = match event {
                     ModelEvent::NextTimeout => next,
-                    _ => self.now + SHORT_TIMER_MAX * 1000,
+                    _ => self.now + MAX_SHORT_TIMER * 1000,
                 };
                 RaftInput::Tick
             }

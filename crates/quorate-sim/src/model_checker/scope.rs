@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_raft::Config;
 use quorate_types::{NodeId, VersionRange, Voter, VoterSet};
 
-use super::SHORT_TIMER_MAX;
+use super::MAX_SHORT_TIMER;
 use super::node::{NodeSetup, replica_key, voter_endpoints};
 use super::state::MAX_NODES;
 
@@ -168,18 +168,18 @@ impl SearchScope {
         (1..=self.node_count()).map(|id| Arc::new(setup(id))).collect()
     }
 
-    /// Timeouts are either much shorter or much longer than [`SHORT_TIMER_MAX`].
+    /// Timeouts are either much shorter or much longer than [`MAX_SHORT_TIMER`].
     fn config(&self, id: NodeId) -> Config {
         let short = Duration::from_millis(10);
         let mut raft = Config::new(replica_key(id, self.dynamic));
         // With two voters there is only one peer to ask for the leader. With more, the choice
         // would be random, so they use a bootstrap server instead, which is not running.
         raft.bootstrap_server_count = usize::from(self.voters > 2);
-        raft.election_timeout = SHORT_TIMER_MAX * 10;
+        raft.election_timeout = MAX_SHORT_TIMER * 10;
         raft.endpoints = voter_endpoints(self.dynamic);
-        raft.fetch_timeout = SHORT_TIMER_MAX * 20;
-        raft.request_timeout = SHORT_TIMER_MAX * 20;
-        raft.fetch_max_wait = SHORT_TIMER_MAX * 5;
+        raft.fetch_timeout = MAX_SHORT_TIMER * 20;
+        raft.request_timeout = MAX_SHORT_TIMER * 20;
+        raft.fetch_max_wait = MAX_SHORT_TIMER * 5;
         raft.retry_backoff = short;
         raft.max_election_backoff = short * 10;
         raft.failover_election_delay = short;

@@ -35,7 +35,7 @@ const TRAILER_BYTES: u64 = 8 + 8 + 4 + 8 + 8;
 const CHECKSUM_BYTES: u64 = 4;
 
 /// The longest string of Kafka's protocol.
-const CLUSTER_ID_BYTES_MAX: u64 = i16::MAX as u64;
+const MAX_CLUSTER_ID_BYTES: u64 = i16::MAX as u64;
 
 /// The size of a read.
 const READ_CHUNK_BYTES: u64 = 1024 * 1024;
@@ -159,7 +159,7 @@ impl<'a> BackupWriter<'a> {
         reason_to_keep: impl FnOnce(&LogSource, &LogSource) -> Option<String>,
     ) -> Result<BackupInfo, StorageError> {
         self.check_snapshot_is_complete()?;
-        if cluster_id.len() as u64 > CLUSTER_ID_BYTES_MAX {
+        if cluster_id.len() as u64 > MAX_CLUSTER_ID_BYTES {
             return Err(invalid(&self.path, "the cluster id is too long"));
         }
 
@@ -291,7 +291,7 @@ impl BackupParts {
         let snapshot = content_start..content_start.saturating_add(trailer.get_u64());
         let log = snapshot.end..snapshot.end.saturating_add(trailer.get_u64());
         let is_plausible = log.end <= trailer_start
-            && trailer_start - log.end <= CLUSTER_ID_BYTES_MAX
+            && trailer_start - log.end <= MAX_CLUSTER_ID_BYTES
             && snapshot_id.offset.0 >= 0
             && snapshot_id.epoch.0 >= 0;
         if !is_plausible {

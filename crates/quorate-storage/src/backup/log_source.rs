@@ -17,7 +17,7 @@ use crate::vfs::Vfs;
 
 /// How often a directory is read. A running node may delete a file between the listing and the
 /// opening.
-const ATTEMPTS_MAX: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 
 /// A verified log in a log directory or a backup. No file is locked or changed, so a node may be
 /// running on the directory. The source then ends at the last whole batch, and does not see the
@@ -70,7 +70,7 @@ impl LogSource {
             Some(parent) => parent,
             None => path,
         };
-        for _ in 1..ATTEMPTS_MAX {
+        for _ in 1..MAX_ATTEMPTS {
             if let Ok(source) = LogSource::open_directory(vfs, dir) {
                 return Ok(source);
             }

@@ -18,7 +18,7 @@ use crate::file_names;
 use crate::vfs::{DiskSpace, OpenMode, Vfs, VfsFile, read_chunk};
 
 /// The largest `meta.properties`, `quorum-state` or `.lock` that is compared.
-const SMALL_FILE_BYTES_MAX: u64 = 1024 * 1024;
+const MAX_SMALL_FILE_BYTES: u64 = 1024 * 1024;
 
 /// The files of a log directory that are neither segments nor snapshots, and that a start needs.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ impl SmallFiles {
             partition_dir.join(file_names::QUORUM_STATE),
         ];
         let read = |path: PathBuf| {
-            let content = vfs.read_all(&path, SMALL_FILE_BYTES_MAX).ok()?;
+            let content = vfs.read_all(&path, MAX_SMALL_FILE_BYTES).ok()?;
             Some((path, content))
         };
 
@@ -64,7 +64,7 @@ impl MetadataLog {
     /// If the file cannot be read.
     pub fn on_meta_properties_written(&mut self) -> Result<(), StorageError> {
         let path = self.log_dir.join(file_names::META_PROPERTIES);
-        let content = self.vfs.read_all(&path, SMALL_FILE_BYTES_MAX).context("read", &path)?;
+        let content = self.vfs.read_all(&path, MAX_SMALL_FILE_BYTES).context("read", &path)?;
         self.small_files.on_replaced(path, content);
         Ok(())
     }

@@ -500,12 +500,12 @@ impl MetadataLog {
 
 /// Combines small batches into one buffer to save system calls. Large batches are not copied.
 fn combine_small_batches(batches: &[Bytes]) -> Vec<Cow<'_, [u8]>> {
-    const COMBINED_BYTES_MAX: usize = 16 * 1024;
+    const MAX_COMBINED_BYTES: usize = 16 * 1024;
     let mut buffers: Vec<Cow<'_, [u8]>> = Vec::new();
 
     for batch in batches {
         match buffers.last_mut() {
-            Some(last) if last.len() + batch.len() <= COMBINED_BYTES_MAX => {
+            Some(last) if last.len() + batch.len() <= MAX_COMBINED_BYTES => {
                 last.to_mut().extend_from_slice(batch);
             }
             _ => buffers.push(Cow::Borrowed(&batch[..])),

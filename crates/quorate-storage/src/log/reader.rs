@@ -14,7 +14,7 @@ use crate::vfs::{Vfs, VfsFile, read_chunk};
 
 /// The minimum size of a read, which covers the distance from an index entry to the requested
 /// batch.
-const READ_BYTES_MIN: u64 = 64 * 1024;
+const MIN_READ_BYTES: u64 = 64 * 1024;
 
 /// Reads a log while it is written. Clones are cheap, and any thread can use a clone.
 ///
@@ -64,7 +64,7 @@ impl LogReader {
 
         let max_bytes = max_bytes.min(MAX_BATCH_BYTES);
         let mut position = found.position;
-        let mut read_bytes = READ_BYTES_MIN.max(max_bytes as u64);
+        let mut read_bytes = MIN_READ_BYTES.max(max_bytes as u64);
         let mut bytes = 0;
 
         // Usually one iteration, and a second one for a large batch or one far from its index

@@ -20,10 +20,10 @@ use crate::recovered_state::{RecoveredVote, VoteLoss};
 use crate::vfs::{OpenMode, Vfs};
 
 /// The maximum size of a valid `quorum-state`.
-const QUORUM_STATE_BYTES_MAX: u64 = 1024 * 1024;
+const MAX_QUORUM_STATE_BYTES: u64 = 1024 * 1024;
 
 /// The maximum size of a valid marker.
-const MARKER_BYTES_MAX: u64 = 1024;
+const MAX_MARKER_BYTES: u64 = 1024;
 
 /// Reads the vote. The log ends at `end`, and its last epoch is `log_epoch`.
 pub(super) fn read_vote(
@@ -46,7 +46,7 @@ pub(super) fn read_vote(
         return Ok(RecoveredVote::NeverVoted);
     }
 
-    let bytes = vfs.read_all(&path, QUORUM_STATE_BYTES_MAX).context("read", &path)?;
+    let bytes = vfs.read_all(&path, MAX_QUORUM_STATE_BYTES).context("read", &path)?;
     match QuorumState::decode(&bytes) {
         // An epoch is saved before its records are appended. So this file is an old copy, and the
         // node may have voted since.
@@ -72,7 +72,7 @@ fn has_vote_marker(vfs: &dyn Vfs, log_dir: &Path) -> Result<bool, StorageError> 
     };
 
     let path = log_dir.join(file_names::LOCK);
-    match vfs.read_all(&path, MARKER_BYTES_MAX) {
+    match vfs.read_all(&path, MAX_MARKER_BYTES) {
         Ok(marker) => Ok(marker == vote_marker_content(directory)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error).context("read", &path),

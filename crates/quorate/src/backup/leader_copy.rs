@@ -38,7 +38,7 @@ const PERMISSION_HINT: &str =
 const WAIT_FOR_OTHER_LEADERS: Duration = Duration::from_secs(3);
 
 /// The size of a response.
-const FETCH_BYTES_MAX: i32 = MAX_BATCH_BYTES as i32;
+const MAX_FETCH_BYTES: i32 = MAX_BATCH_BYTES as i32;
 
 /// The longest pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -237,8 +237,8 @@ impl LeaderReader<'_> {
 
     fn fetch(&self, from: OffsetAndEpoch) -> Result<PartitionData, TakeBackupError> {
         let mut request = FetchRequest::anonymous(self.cluster_id, self.epoch, from);
-        request.max_bytes = FETCH_BYTES_MAX;
-        request.topics[0].partitions[0].partition_max_bytes = FETCH_BYTES_MAX;
+        request.max_bytes = MAX_FETCH_BYTES;
+        request.topics[0].partitions[0].partition_max_bytes = MAX_FETCH_BYTES;
 
         let response = self.send(&request)?;
         check_error(response.error_code)?;
@@ -285,7 +285,7 @@ impl LeaderReader<'_> {
 
         FetchSnapshotRequest {
             cluster_id: Some(self.cluster_id.to_owned()),
-            max_bytes: FETCH_BYTES_MAX,
+            max_bytes: MAX_FETCH_BYTES,
             topics: vec![RequestTopicSnapshot {
                 name: METADATA_TOPIC.into(),
                 partitions: vec![partition],

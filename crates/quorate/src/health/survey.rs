@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Far more than a quorum has voters. The addresses come from the network.
-const ADDRESSES_MAX: usize = 64;
+const MAX_ADDRESSES: usize = 64;
 
 impl Survey {
     /// Asks the named controllers, and all voters, bootstrap servers and registered controllers
@@ -55,7 +55,7 @@ impl Survey {
             let listed = survey.controllers().flat_map(SurveyedController::listed_addresses);
             let new = listed.filter(|address| !survey.results.contains_key(*address));
             addresses =
-                new.take(ADDRESSES_MAX.saturating_sub(survey.results.len())).cloned().collect();
+                new.take(MAX_ADDRESSES.saturating_sub(survey.results.len())).cloned().collect();
         }
         Ok(survey)
     }

@@ -54,7 +54,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const ATTEMPTS_PER_WARNING: u32 = 100;
 
 /// The updates that may wait for the caller. After that, the observer stops fetching.
-const PENDING_UPDATES_MAX: usize = 16;
+const MAX_PENDING_UPDATES: usize = 16;
 
 /// The bytes of log after which an observer without a directory replaces its log by a snapshot.
 const MEMORY_LOG_BYTES: u64 = 4 * 1024 * 1024;
@@ -194,7 +194,7 @@ impl ObserverSpec {
             node.set_credentials(credentials, Nonces::new(os_random_bytes()));
         }
 
-        let (sender, updates) = mpsc::channel(PENDING_UPDATES_MAX);
+        let (sender, updates) = mpsc::channel(MAX_PENDING_UPDATES);
         let (sender, committed) = UpdateSender::start(sender, client, cluster_id.clone(), tokio);
         let on_event = move |event| match event {
             KafkaEvent::Published(new) => sender.lock().on_published(*new),

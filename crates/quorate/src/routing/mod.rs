@@ -30,7 +30,7 @@ const UNKNOWN_SHARD_DELAY: Duration = Duration::from_millis(100);
 
 /// How long a route that has failed is waited on. It stays the same if only the worker's lease or
 /// network is out.
-const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Where to send the requests for a shard, or for a partition of a replicated topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -284,7 +284,7 @@ impl Routes {
             let has_changed = |image: &MetadataImage| {
                 Route::find(image, &route.topic, route.index).as_ref() != Some(route)
             };
-            let _ = timeout(RETRY_DELAY_MAX, self.images.clone().wait_for(has_changed)).await;
+            let _ = timeout(MAX_RETRY_DELAY, self.images.clone().wait_for(has_changed)).await;
         })
     }
 

@@ -19,10 +19,10 @@ use crate::nodes::controller::dynamic_quotas::DYNAMIC_LIMITS_ENABLE;
 use crate::{ControllerSpec, ListenerSpec, StartMode};
 
 /// The minimum of timeouts. Kafka accepts 0, with which every request would time out.
-const TIMEOUT_MIN: Duration = Duration::from_millis(1);
+const MIN_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// The minimum of `queued.max.request.bytes`, since the largest batch has 8 MiB.
-const QUEUED_REQUEST_BYTES_MIN: usize = 16 * 1024 * 1024;
+const MIN_QUEUED_REQUEST_BYTES: usize = 16 * 1024 * 1024;
 
 impl ControllerSpec {
     /// Reads a controller's properties file with Kafka's keys, and opens its listeners. It logs
@@ -188,7 +188,7 @@ pub fn connection_limits(
     let memory = settings.integer_value("queued.max.request.bytes");
     set_if_some(
         &mut limits.max_memory_bytes,
-        memory.map(|bytes: usize| bytes.max(QUEUED_REQUEST_BYTES_MIN)),
+        memory.map(|bytes: usize| bytes.max(MIN_QUEUED_REQUEST_BYTES)),
     );
 
     // Kafka's default is meant for the tickets of Kerberos. It would let anybody cause much work
@@ -249,7 +249,7 @@ fn set_if_some<T>(field: &mut T, value: Option<T>) {
 }
 
 pub(super) fn timeout_value(settings: &Settings, key: &str) -> Duration {
-    settings.duration_value(key).max(TIMEOUT_MIN)
+    settings.duration_value(key).max(MIN_TIMEOUT)
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ const ORDERED_KEYS: [(&str, &str); 12] = [
 ];
 
 /// The minimum memory of a log cleaner thread, in bytes.
-const CLEANER_THREAD_BYTES_MIN: i64 = 1024 * 1024;
+const MIN_CLEANER_THREAD_BYTES: i64 = 1024 * 1024;
 
 /// Checks the values of a configuration against each other.
 ///
@@ -76,7 +76,7 @@ pub fn check_related_settings(settings: &Settings) -> Result<(), SettingsError> 
     let buffer = "log.cleaner.dedupe.buffer.size";
     let threads = "log.cleaner.threads";
     let of_thread = number(buffer).checked_div(number(threads));
-    if of_thread.is_none_or(|bytes| bytes <= CLEANER_THREAD_BYTES_MIN) {
+    if of_thread.is_none_or(|bytes| bytes <= MIN_CLEANER_THREAD_BYTES) {
         return Err(settings
             .setting_error(buffer, format!("each thread of {threads} needs more than 1 MiB")));
     }

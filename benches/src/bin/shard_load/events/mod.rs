@@ -29,7 +29,7 @@ use self::worker::{Fault, Loads};
 use crate::processes::Setup;
 
 /// An event with more shards needs the whole machine.
-const SHARED_SHARDS_MAX: usize = 10_000;
+const MAX_SHARED_SHARDS: usize = 10_000;
 
 /// The goals of small events depend on their exact number of shards.
 const MAX_UNSHRUNK_SHARDS: usize = 100;
@@ -209,7 +209,7 @@ pub fn run(options: &Options) -> anyhow::Result<bool> {
     }
 
     let (shared, alone): (Vec<_>, Vec<_>) =
-        events.iter().partition(|event| event.layout.shard_count <= SHARED_SHARDS_MAX);
+        events.iter().partition(|event| event.layout.shard_count <= MAX_SHARED_SHARDS);
     let missed = Mutex::new(Vec::new());
     for (events, job_count) in [(shared, options.jobs), (alone, 1)] {
         let queue = Mutex::new(events.into_iter());

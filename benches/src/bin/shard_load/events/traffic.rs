@@ -15,15 +15,15 @@ use tokio::sync::Semaphore;
 use tokio::time::{interval, timeout};
 
 /// The shards of a cluster are numbered through topics of this size.
-pub const TOPIC_SHARDS_MAX: usize = 5000;
+pub const MAX_TOPIC_SHARDS: usize = 5000;
 
-const WEIGHT_MAX: u64 = 3;
+const MAX_WEIGHT: u64 = 3;
 const TICKS_PER_SECOND: u32 = 50;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// On a busy machine, more attempts at a time would all time out together, and open ever more
 /// connections.
-const ATTEMPTS_MAX: usize = 16;
+const MAX_ATTEMPTS: usize = 16;
 
 pub fn topic_name(number: usize) -> String {
     format!("load{number}")
@@ -31,12 +31,12 @@ pub fn topic_name(number: usize) -> String {
 
 /// The index of a shard in its topic.
 pub fn index_of(shard: usize) -> i32 {
-    (shard % TOPIC_SHARDS_MAX) as i32
+    (shard % MAX_TOPIC_SHARDS) as i32
 }
 
 /// The share of the requests that the shard with this index gets.
 pub fn weight_of(index: i32) -> u64 {
-    1 + index as u64 % WEIGHT_MAX
+    1 + index as u64 % MAX_WEIGHT
 }
 
 /// Sends one request on a new connection, and returns the response.
@@ -69,7 +69,7 @@ impl Traffic {
         let traffic = Arc::new(Traffic {
             routes: routes.clone(),
             shards: (0..shard_count).map(|_| ShardClient::default()).collect(),
-            attempts: Semaphore::new(ATTEMPTS_MAX),
+            attempts: Semaphore::new(MAX_ATTEMPTS),
             idle_connections: Mutex::default(),
         });
         tokio::spawn(traffic.clone().generate(requests_per_second.div_ceil(TICKS_PER_SECOND)));
@@ -91,7 +91,7 @@ impl Traffic {
             for _ in 0..requests_per_tick {
                 let shard = loop {
                     let shard = rng.index(self.shards.len());
-                    if rng.below(WEIGHT_MAX) < weight_of(index_of(shard)) {
+                    if rng.below(MAX_WEIGHT) < weight_of(index_of(shard)) {
                         break shard;
                     }
                 };
@@ -104,7 +104,7 @@ impl Traffic {
     }
 
     async fn send(self: Arc<Self>, verb: &str, shard: usize) {
-        let topic = topic_name(shard / TOPIC_SHARDS_MAX);
+        let topic = topic_name(shard / MAX_TOPIC_SHARDS);
         let index = index_of(shard);
         let client = &self.shards[shard];
 

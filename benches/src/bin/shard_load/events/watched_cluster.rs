@@ -17,7 +17,7 @@ use quorate::shards::ShardPhase;
 use tokio::time::{sleep, timeout};
 
 use super::proxy::Proxies;
-use super::traffic::{TOPIC_SHARDS_MAX, Traffic, send_line, topic_name};
+use super::traffic::{MAX_TOPIC_SHARDS, Traffic, send_line, topic_name};
 use super::worker::{Fault, Loads, Settings};
 use crate::processes::{Cluster, Process, Setup};
 
@@ -128,9 +128,9 @@ impl WatchedCluster {
         let are_active = |it: &Self| workers.iter().all(|worker| it.active_id(*worker).is_some());
         this.watch_until(START_TIMEOUT, are_active).await?.context("the workers do not start")?;
 
-        for (number, first) in (0..layout.shard_count).step_by(TOPIC_SHARDS_MAX).enumerate() {
+        for (number, first) in (0..layout.shard_count).step_by(MAX_TOPIC_SHARDS).enumerate() {
             let name = topic_name(number);
-            let size = TOPIC_SHARDS_MAX.min(layout.shard_count - first);
+            let size = MAX_TOPIC_SHARDS.min(layout.shard_count - first);
             this.cluster.admin.create_single_owner_topic(&name, size as i32).await?;
             if layout.has_rule {
                 let key = LabelPlacer::POOL_CONFIG;
@@ -324,11 +324,11 @@ impl WatchedCluster {
             numbers.extend(self.ids_of(&image, number).into_iter().map(|id| (id, number)));
         }
 
-        for (topic_number, shards) in self.shards.chunks_mut(TOPIC_SHARDS_MAX).enumerate() {
+        for (topic_number, shards) in self.shards.chunks_mut(MAX_TOPIC_SHARDS).enumerate() {
             let topic = image.topics().by_name(&topic_name(topic_number));
             let mut partitions = topic.iter().flat_map(|topic| topic.partitions());
 
-            for (at, shard) in (topic_number * TOPIC_SHARDS_MAX..).zip(shards) {
+            for (at, shard) in (topic_number * MAX_TOPIC_SHARDS..).zip(shards) {
                 let Some(((index, partition), topic)) = partitions.next().zip(topic) else {
                     shard.unserved_since.get_or_insert(now);
                     continue;

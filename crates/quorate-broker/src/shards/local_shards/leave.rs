@@ -23,7 +23,7 @@ use crate::shards::local_shard::{LocalShard, Step};
 const LOG_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The maximum number of shards that a log line names.
-const LOGGED_SHARDS_MAX: usize = 8;
+const MAX_LOGGED_SHARDS: usize = 8;
 
 /// The rows of the [table](self).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -149,7 +149,7 @@ impl LocalShards {
 
     fn describe_wait(&self) -> String {
         let remaining = || self.shards.iter().filter(|(_, shard)| !shard.is_closed());
-        let named = remaining().take(LOGGED_SHARDS_MAX);
+        let named = remaining().take(MAX_LOGGED_SHARDS);
         let named: Vec<_> = named.map(|(id, shard)| self.describe_shard(*id, shard)).collect();
 
         match remaining().count() - named.len() {

@@ -27,7 +27,7 @@ use super::throttle::{
 use crate::output::error_with_causes;
 
 /// Larger clusters are rejected, since the planner compares all pairs of brokers.
-const BROKERS_MAX: usize = 10_000;
+const MAX_BROKERS: usize = 10_000;
 
 /// The log directories that get no new replicas, from Kafka 4.3 on.
 const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
@@ -300,8 +300,8 @@ impl ClusterLayout {
         let moving_before = list_reassignments(client)?.topics;
         let mut metadata = read_metadata(client)?;
         let image = source.read_image_and_omit_shards(&mut metadata)?;
-        if metadata.brokers.len() > BROKERS_MAX {
-            bail!("the cluster has more than {BROKERS_MAX} brokers");
+        if metadata.brokers.len() > MAX_BROKERS {
+            bail!("the cluster has more than {MAX_BROKERS} brokers");
         }
 
         let mut sorted = BTreeMap::new();

@@ -30,7 +30,7 @@ use super::stall::Stalled;
 const EJECTION_TIME: Duration = Duration::from_secs(600);
 
 /// The pause after failures grows up to this, or stays at the interval if that is longer.
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(300);
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(300);
 
 /// The settings of a [`Decider`].
 #[derive(Debug, Clone, Copy)]
@@ -76,7 +76,7 @@ pub struct Decider {
 
 impl Decider {
     pub fn new(config: DeciderConfig) -> Decider {
-        let backoff = Backoff::new(config.interval, RETRY_PAUSE_MAX.max(config.interval));
+        let backoff = Backoff::new(config.interval, MAX_RETRY_PAUSE.max(config.interval));
         Decider {
             config,
             down_since: BTreeMap::new(),

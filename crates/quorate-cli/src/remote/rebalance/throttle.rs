@@ -54,7 +54,7 @@ const MARKERS: [&str; 2] = ["0:2147483647", "1:2147483647"];
 const DYNAMIC_BROKER_CONFIG: i8 = 2;
 
 /// Kafka rejects longer values.
-const VALUE_LENGTH_MAX: usize = 32_767;
+const MAX_VALUE_LENGTH: usize = 32_767;
 
 /// Kafka rejects requests that lead to more than 10,000 records.
 const TOPICS_PER_REQUEST: usize = 1000;
@@ -129,7 +129,7 @@ impl<'a> ReplicationThrottle<'a> {
                 );
             };
             let changed = with_own_entries(current, &replicas);
-            if changed.iter().any(|list| list.len() > VALUE_LENGTH_MAX) {
+            if changed.iter().any(|list| list.len() > MAX_VALUE_LENGTH) {
                 bail!(
                     "Kafka cannot limit so many replicas of {topic} at a time. Use a smaller --batch-size, and wait \
                      for reassignments in progress"

@@ -18,7 +18,7 @@ use crate::output;
 const MEASUREMENT_DIFFERENCE_BYTES: u64 = 64 << 20;
 
 /// This much stays free for what producers write, but at most a twentieth of the volume.
-const RESERVE_BYTES_MAX: u64 = 1_000_000_000;
+const MAX_RESERVE_BYTES: u64 = 1_000_000_000;
 
 /// Brokers delete the files of a moved replica after `file.delete.delay.ms`, by default one minute.
 const DELETION_TIME: Duration = Duration::from_secs(150);
@@ -191,7 +191,7 @@ impl<'a> Volumes<'a> {
 impl VolumeSpace {
     /// The free space without the reserve.
     fn available_bytes(self) -> u64 {
-        self.free_bytes.saturating_sub(RESERVE_BYTES_MAX.min(self.total_bytes / 20))
+        self.free_bytes.saturating_sub(MAX_RESERVE_BYTES.min(self.total_bytes / 20))
     }
 }
 

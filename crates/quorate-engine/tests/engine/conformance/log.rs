@@ -50,7 +50,7 @@ const FAULTS: [(Fault, LogProperty); 15] = [
 ];
 
 /// The number of appends that a limited log keeps before they are committed.
-const UNCOMMITTED_MAX: usize = 50;
+const MAX_UNCOMMITTED: usize = 50;
 
 struct FaultyLog {
     inner: MemoryLog<u64>,
@@ -86,7 +86,7 @@ impl Log<u64> for FaultyLog {
     }
 
     fn is_full(&self) -> bool {
-        self.fault == Fault::StaysFull && self.uncommitted_appends >= UNCOMMITTED_MAX
+        self.fault == Fault::StaysFull && self.uncommitted_appends >= MAX_UNCOMMITTED
     }
 
     fn append(
@@ -107,7 +107,7 @@ impl Log<u64> for FaultyLog {
             Fault::SplitsBatches => {
                 batches = batches.concat().into_iter().map(|record| vec![record]).collect();
             }
-            Fault::IsFullWithoutNotice if self.uncommitted_appends > UNCOMMITTED_MAX => {
+            Fault::IsFullWithoutNotice if self.uncommitted_appends > MAX_UNCOMMITTED => {
                 return Err(LogAppendError::NotLeader);
             }
             Fault::IgnoresTheBase => base = self.inner.end(),

@@ -13,7 +13,7 @@ use quorate_types::MonoTime;
 
 use super::RequestRouter;
 use crate::audit::MissingPermission;
-use crate::controller::request_limits::ENTRIES_MAX;
+use crate::controller::request_limits::MAX_ENTRIES;
 
 /// The client of a connection.
 #[derive(Debug, Clone)]
@@ -78,9 +78,9 @@ impl ClientRequest {
         // A follower may have any number of partitions. A small request has few entries, whoever
         // sends it.
         let is_of_follower = self.api() == ApiKey::Fetch
-            && self.frame.len() > ENTRIES_MAX
+            && self.frame.len() > MAX_ENTRIES
             && self.authorizer().allows_cluster(AclOperation::CLUSTER_ACTION);
-        let max_entries = if is_of_follower { usize::MAX } else { ENTRIES_MAX };
+        let max_entries = if is_of_follower { usize::MAX } else { MAX_ENTRIES };
 
         let body = self.body();
         let mut reader = Reader::from_shared(&body).with_max_entries(max_entries);

@@ -24,7 +24,7 @@ use crate::controller::authorization::error_response;
 
 /// The maximum number of topics that are being created automatically. Clients retry their Metadata
 /// requests, so the others are created later.
-const CREATING_TOPICS_MAX: usize = 1000;
+const MAX_CREATING_TOPICS: usize = 1000;
 
 /// A request for the active controller.
 #[derive(Debug)]
@@ -103,7 +103,7 @@ impl TopicCreation {
     /// Drops the topics that are being created already, and adds the others to `creating`.
     pub(in crate::broker) fn retain_new_topics(&mut self, creating: &mut BTreeSet<String>) {
         self.topics
-            .retain(|topic| creating.len() < CREATING_TOPICS_MAX && creating.insert(topic.clone()));
+            .retain(|topic| creating.len() < MAX_CREATING_TOPICS && creating.insert(topic.clone()));
     }
 
     /// The request to send to the controller. Without settings of the broker, those of the

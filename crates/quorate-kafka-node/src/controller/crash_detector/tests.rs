@@ -166,7 +166,7 @@ fn a_broker_that_keeps_changing_its_listeners_cannot_exhaust_the_sockets() {
         watch.detector.forget(BROKER);
         watch.send_heartbeat(HEARTBEATS);
     }
-    assert_eq!(std::iter::from_fn(|| watch.detector.poll()).count(), CONFIRMING_PROBES_MAX);
+    assert_eq!(std::iter::from_fn(|| watch.detector.poll()).count(), MAX_CONFIRMING_PROBES);
 }
 
 #[test]

@@ -20,7 +20,7 @@ const MAX_WAIT: Duration = Duration::from_millis(500);
 const MILLISECOND: Duration = Duration::from_millis(1);
 
 /// The largest window, and the response that fills it.
-const IN_FLIGHT_BYTES_MAX: usize = 9 * MIB;
+const MAX_IN_FLIGHT_BYTES: usize = 9 * MIB;
 
 const OBSERVER_COUNT: usize = 100;
 
@@ -130,7 +130,7 @@ impl LaggingObservers {
     /// The responses since the last call. Checks that they stay within the budget together.
     fn receive(&mut self, api: ApiKey, version: i16) -> Vec<(usize, Response)> {
         let bytes: usize = self.controller.sent.iter().map(|(_, frame)| frame.len()).sum();
-        assert!(bytes <= IN_FLIGHT_BYTES_MAX, "{bytes} bytes are in flight");
+        assert!(bytes <= MAX_IN_FLIGHT_BYTES, "{bytes} bytes are in flight");
 
         let observers = self.observers.iter().enumerate();
         observers

@@ -25,10 +25,10 @@ pub use self::topic_change::{CONFIG, ChangeOutcome, TopicChange};
 const PAUSE_AFTER_FAULTS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3));
 
 /// How often a client sends a change with an unknown outcome.
-const ATTEMPTS_MAX: u32 = 4;
+const MAX_ATTEMPTS: u32 = 4;
 
 /// The most topics that a client keeps.
-const TOPICS_MAX: usize = 6;
+const MAX_TOPICS: usize = 6;
 
 /// A request that a client sent, or a response that it got.
 #[derive(Debug, Clone)]
@@ -192,7 +192,7 @@ impl Client {
     fn random_topic_change(&mut self) -> TopicChange {
         let create = self.must_create
             || self.topics.is_empty()
-            || (self.topics.len() < TOPICS_MAX && self.rng.one_in(2));
+            || (self.topics.len() < MAX_TOPICS && self.rng.one_in(2));
         if create {
             self.created_topic_count += 1;
             return TopicChange::Create {
@@ -313,7 +313,7 @@ impl Client {
             self.active_controller = self.contacted_controller;
         }
 
-        if !is_unknown || attempts >= ATTEMPTS_MAX || self.rng.one_in(4) {
+        if !is_unknown || attempts >= MAX_ATTEMPTS || self.rng.one_in(4) {
             self.pending = None;
             self.update_topics(&op, Some(&outcome).filter(|_| !is_unknown));
         }

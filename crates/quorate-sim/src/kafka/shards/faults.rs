@@ -16,7 +16,7 @@ use crate::violation::CheckResult;
 
 /// The longest delay of a heartbeat's response. After a second the worker would no longer accept
 /// it.
-const HEARTBEAT_DELAY_MAX: Duration = Duration::from_millis(950);
+const MAX_HEARTBEAT_DELAY: Duration = Duration::from_millis(950);
 
 /// A delay of the log at which a worker gets no record, because its fetches time out.
 const ENDLESS_LAG: Duration = Duration::from_secs(3);
@@ -113,7 +113,7 @@ impl<W: ShardWorkload> ShardSimulation<W> {
 
     /// The worker gets its last renewal late, or sends its reports again.
     fn delay_heartbeats(&mut self, worker: NodeId) -> CheckResult {
-        let delay = self.nodes.rng.duration(HEARTBEAT_DELAY_MAX / 4, HEARTBEAT_DELAY_MAX);
+        let delay = self.nodes.rng.duration(MAX_HEARTBEAT_DELAY / 4, MAX_HEARTBEAT_DELAY);
         if self.nodes.rng.one_in(2) {
             self.delay_responses(worker, ApiKey::BrokerHeartbeat, delay * 4);
             return Ok(());

@@ -51,7 +51,7 @@ const ANONYMOUS_REPLICA_ID: NodeId = NodeId(-1);
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// The number of heartbeats with reports that a fault can deliver again.
-const KEPT_HEARTBEATS_MAX: usize = 32;
+const MAX_KEPT_HEARTBEATS: usize = 32;
 
 /// Makes the future of a call.
 pub(super) type CallSpawner =
@@ -241,7 +241,7 @@ impl WorkerProcess {
         if ShardReports::find_in(&heartbeat.unknown_tags)
             .is_some_and(|found| !found.reports.is_empty())
         {
-            if self.kept_heartbeats.len() == KEPT_HEARTBEATS_MAX {
+            if self.kept_heartbeats.len() == MAX_KEPT_HEARTBEATS {
                 self.kept_heartbeats.pop_front();
             }
             self.kept_heartbeats.push_back(request);

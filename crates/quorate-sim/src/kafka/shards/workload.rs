@@ -31,10 +31,10 @@ const LOAD_INTERVAL: Duration = Duration::from_secs(1);
 const CLIENTS_PER_WORKER: usize = 2;
 
 /// The longest pause of a client between two requests.
-const CLIENT_PAUSE_MAX: Duration = Duration::from_millis(60);
+const MAX_CLIENT_PAUSE: Duration = Duration::from_millis(60);
 
 /// The liveness phase is long, and checks the owners rather than the requests.
-const LIVENESS_CLIENT_PAUSE_MAX: Duration = Duration::from_millis(500);
+const MAX_LIVENESS_CLIENT_PAUSE: Duration = Duration::from_millis(500);
 
 /// Your workers and their clients in one run.
 ///
@@ -284,7 +284,7 @@ async fn run_client<W: ShardWorkload>(
     let mut rng = worker.context.rng();
     loop {
         let is_slow = worker.context.is_liveness_phase();
-        let pause_max = if is_slow { LIVENESS_CLIENT_PAUSE_MAX } else { CLIENT_PAUSE_MAX };
+        let pause_max = if is_slow { MAX_LIVENESS_CLIENT_PAUSE } else { MAX_CLIENT_PAUSE };
         sleep(rng.duration(Duration::from_millis(1), pause_max)).await;
 
         let shards = worker.runner.open_shards();

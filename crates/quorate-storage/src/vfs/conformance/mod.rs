@@ -33,7 +33,7 @@ use quorate_types::catch_panic;
 use super::{OpenMode, Vfs, VfsFile};
 
 /// The longest value in a message.
-const VALUE_CHARS_MAX: usize = 400;
+const MAX_VALUE_CHARS: usize = 400;
 
 /// A property of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -315,7 +315,7 @@ fn expect_equal<T: PartialEq + Debug>(call: &str, found: T, expected: T) -> Chec
 
     let shorten = |value: &T| {
         let text = format!("{value:?}");
-        text.chars().take(VALUE_CHARS_MAX).collect::<String>()
+        text.chars().take(MAX_VALUE_CHARS).collect::<String>()
     };
     let found = shorten(&found);
     let expected = shorten(&expected);

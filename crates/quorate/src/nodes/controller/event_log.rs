@@ -20,7 +20,7 @@ use crate::loggers::{AUDIT, BROKERS, CONNECTIONS, EVENTS, METADATA, TOPICS};
 use crate::nodes::event_handler::OnEvent;
 
 /// If more topics than this are created or deleted at once, they are logged in one line.
-const TOPIC_LINES_MAX: usize = 4;
+const MAX_TOPIC_LINES: usize = 4;
 
 /// How often the numbers of suppressed events are logged.
 const SUPPRESSED_EVENTS_INTERVAL: Duration = Duration::from_secs(1);
@@ -130,7 +130,7 @@ fn event_kind(event: &KafkaEvent) -> Option<EventKind> {
 fn log_event_batch(events: Vec<KafkaEvent>) {
     let (topic_events, others): (Vec<_>, Vec<_>) =
         events.iter().partition(|event| is_topic_event(event));
-    if topic_events.len() <= TOPIC_LINES_MAX {
+    if topic_events.len() <= MAX_TOPIC_LINES {
         return events.iter().for_each(log_event);
     }
     log_topics(&topic_events);
@@ -174,7 +174,7 @@ fn log_topics(events: &[&KafkaEvent]) {
 
 /// The first names, and the number of further ones.
 fn summarize_topics(names: &[&str]) -> String {
-    let (shown, rest) = names.split_at(names.len().min(TOPIC_LINES_MAX));
+    let (shown, rest) = names.split_at(names.len().min(MAX_TOPIC_LINES));
     let shown = shown.join(", ");
     match rest.len() {
         0 => format!("topics {shown}"),

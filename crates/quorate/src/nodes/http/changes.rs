@@ -14,14 +14,14 @@ use quorate_types::WallTime;
 use super::status::shorten;
 
 /// The number of changes that are kept.
-const CHANGES_MAX: usize = 100;
+const MAX_CHANGES: usize = 100;
 
 /// Changes of one group within this time are one entry. One request would otherwise displace all
 /// others.
 const GROUP_MS: u64 = 5_000;
 
 /// The number of keys that are named for a change of a configuration.
-const KEYS_MAX: usize = 4;
+const MAX_KEYS: usize = 4;
 
 /// Changes that often come in large numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -216,7 +216,7 @@ impl ChangeLog {
     }
 
     fn push(&mut self, change: LoggedChange) {
-        self.changes.truncate(CHANGES_MAX - 1);
+        self.changes.truncate(MAX_CHANGES - 1);
         self.changes.push_front(change);
     }
 }
@@ -243,7 +243,7 @@ fn config_text<'a>(
         return format!("configuration of {subject} changed");
     }
 
-    let named_keys: Vec<String> = keys.by_ref().take(KEYS_MAX).map(shorten).collect();
+    let named_keys: Vec<String> = keys.by_ref().take(MAX_KEYS).map(shorten).collect();
     let more = if keys.next().is_some() { ", …" } else { "" };
     format!("configuration of {subject} changed: {}{more}", named_keys.join(", "))
 }
@@ -325,6 +325,6 @@ mod tests {
                 WallTime(0),
             );
         }
-        assert_eq!((texts(&log).len(), &*texts(&log)[0]), (CHANGES_MAX, "broker 999 unfenced"));
+        assert_eq!((texts(&log).len(), &*texts(&log)[0]), (MAX_CHANGES, "broker 999 unfenced"));
     }
 }

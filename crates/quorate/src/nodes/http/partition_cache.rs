@@ -14,7 +14,7 @@ use quorate_types::MonoTime;
 const REUSE_FACTOR: u32 = 9;
 
 /// A result is not reused for longer, however slow the machine is.
-const REUSE_MAX: Duration = Duration::from_secs(5);
+const MAX_REUSE: Duration = Duration::from_secs(5);
 
 pub(super) struct PartitionCache {
     default_min_isr: usize,
@@ -45,7 +45,7 @@ impl PartitionCache {
 
         let health = Arc::new(PartitionHealth::scan(image, self.default_min_isr, overdue));
         let end = self.clock.mono();
-        *last = Some((health.clone(), end + (end.since(start) * REUSE_FACTOR).min(REUSE_MAX)));
+        *last = Some((health.clone(), end + (end.since(start) * REUSE_FACTOR).min(MAX_REUSE)));
         health
     }
 }

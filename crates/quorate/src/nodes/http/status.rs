@@ -18,13 +18,13 @@ use super::changes::LoggedChange;
 use super::leader_view::LeaderView;
 
 /// The number of brokers that are listed. Those that are not active come first.
-const BROKERS_MAX: usize = 1_000;
+const MAX_BROKERS: usize = 1_000;
 
 /// The number of labels of a broker that are listed.
-const LABELS_MAX: usize = 16;
+const MAX_LABELS: usize = 16;
 
 /// The length of a name in characters. Names of topics fit, but a rack can have 32 KB.
-const NAME_CHARS_MAX: usize = 270;
+const MAX_NAME_CHARS: usize = 270;
 
 /// Everything that the page shows.
 pub(super) struct Status<'a> {
@@ -173,7 +173,7 @@ impl Status<'_> {
             "activeCount": brokers.iter().filter(|broker| broker.is_active()).count(),
             "replicas": scale(counts().map(|counts| counts.replicas).collect()),
             "leaders": scale(counts().map(|counts| counts.leaders).collect()),
-            "listed": Value::from_iter(brokers.iter().take(BROKERS_MAX).map(|broker| self.broker_json(broker))),
+            "listed": Value::from_iter(brokers.iter().take(MAX_BROKERS).map(|broker| self.broker_json(broker))),
         })
     }
 
@@ -189,7 +189,7 @@ impl Status<'_> {
 
         let labels = self.image.broker_settings(broker.id).labels;
         let labels = (!labels.is_empty()).then(|| {
-            let labels = labels.iter().take(LABELS_MAX);
+            let labels = labels.iter().take(MAX_LABELS);
             labels.map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
         });
         let counts = self.image.topics().broker_counts(broker.id);
@@ -248,7 +248,7 @@ pub(super) fn shorten(name: &str) -> String {
         .chars()
         .map(|letter| if is_invisible(letter) { char::REPLACEMENT_CHARACTER } else { letter });
 
-    let mut short: String = chars.by_ref().take(NAME_CHARS_MAX).collect();
+    let mut short: String = chars.by_ref().take(MAX_NAME_CHARS).collect();
     short.extend(chars.next().map(|_| '…'));
     short
 }
@@ -261,7 +261,7 @@ mod tests {
     fn names_are_cut_and_cannot_reorder_a_sentence() {
         let longest_partition = format!("{}-2147483647", "t".repeat(249));
         assert_eq!(shorten(&longest_partition), longest_partition);
-        assert_eq!(shorten(&"ä".repeat(30_000)), "ä".repeat(NAME_CHARS_MAX) + "…");
+        assert_eq!(shorten(&"ä".repeat(30_000)), "ä".repeat(MAX_NAME_CHARS) + "…");
         assert_eq!(shorten("a\n\u{202e}b"), "a\u{fffd}\u{fffd}b");
     }
 }

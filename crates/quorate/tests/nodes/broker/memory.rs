@@ -8,12 +8,12 @@ use quorate::protocol::messages::metadata::MetadataRequestTopic;
 
 use super::*;
 
-const FRAME_BYTES_MAX: usize = 1 << 20;
+const MAX_FRAME_BYTES: usize = 1 << 20;
 
 fn spec_with_little_memory(cluster: &TcpQuorum, parent: &Path) -> BrokerSpec {
     let mut spec = broker_spec(cluster, 4, parent);
-    spec.limits.max_frame_bytes = FRAME_BYTES_MAX;
-    spec.limits.max_memory_bytes = 2 * FRAME_BYTES_MAX;
+    spec.limits.max_frame_bytes = MAX_FRAME_BYTES;
+    spec.limits.max_memory_bytes = 2 * MAX_FRAME_BYTES;
     spec
 }
 
@@ -23,8 +23,8 @@ fn incomplete_frames_beyond_the_memory_limit_close_their_connections() {
     let (cluster, _controller) = start_controller();
     let broker = start(&cluster, spec_with_little_memory(&cluster, data.path()));
 
-    let mut incomplete = (FRAME_BYTES_MAX as u32).to_be_bytes().to_vec();
-    incomplete.resize(FRAME_BYTES_MAX * 3 / 4, 0);
+    let mut incomplete = (MAX_FRAME_BYTES as u32).to_be_bytes().to_vec();
+    incomplete.resize(MAX_FRAME_BYTES * 3 / 4, 0);
     let connect = |_| {
         let mut stream = TcpStream::connect(broker.address().unwrap()).unwrap();
         // The broker may have closed it already.
@@ -54,7 +54,7 @@ fn large_requests_wait_while_the_storage_holds_earlier_ones() {
     // follower.
     let mut held = Vec::new();
     let waiting = loop {
-        assert!(held.len() * frame.len() <= FRAME_BYTES_MAX, "{} requests are held", held.len());
+        assert!(held.len() * frame.len() <= MAX_FRAME_BYTES, "{} requests are held", held.len());
         let address = broker.address().unwrap();
         let frame = frame.clone();
         cluster.runtime.spawn_blocking(move || TcpStream::connect(address)?.write_all(&frame));

@@ -17,7 +17,7 @@ use crate::kafka::shards::storage_faults::{POISON_TOPIC, StorageFault};
 use crate::violation::CheckResult;
 
 /// The longest time until a supervisor restarts a worker.
-pub(super) const RESTART_DELAY_MAX: Duration = Duration::from_secs(1);
+pub(super) const MAX_RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// The shards of each new topic. A worker's share is then well above the one shard of a trial.
 const SHARDS_PER_TOPIC: i32 = 8;
@@ -153,7 +153,7 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
         match planned.fault {
             Some(LastingFault::CrashLoop(interval)) => {
                 self.crash_and_restart(index);
-                self.schedule(interval + RESTART_DELAY_MAX, Event::RepeatFault(index));
+                self.schedule(interval + MAX_RESTART_DELAY, Event::RepeatFault(index));
             }
             Some(LastingFault::LostSessions(interval)) => {
                 self.sim.set_heartbeat_loss(&[machine], true);
@@ -166,7 +166,7 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
 
     fn crash_and_restart(&mut self, index: usize) {
         self.sim.nodes.kill(self.workers[index].machine);
-        let delay = self.sim.nodes.rng.duration(Duration::ZERO, RESTART_DELAY_MAX);
+        let delay = self.sim.nodes.rng.duration(Duration::ZERO, MAX_RESTART_DELAY);
         self.schedule(delay, Event::Restart(index));
     }
 

@@ -14,7 +14,7 @@ use crate::kafka::shards::storage_faults::POISON_TOPIC;
 use crate::violation::{CheckResult, InvariantViolation};
 
 /// `health` must name a shard that has not been open for a session and this long.
-pub(super) const REPORT_DELAY_MAX: Duration = Duration::from_secs(10);
+pub(super) const MAX_REPORT_DELAY: Duration = Duration::from_secs(10);
 
 /// The default of the command.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,7 +23,7 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
     /// Checks that `health` names each shard that has not been open for long, and that its reason
     /// is true.
     pub(super) fn check_health(&mut self) -> CheckResult {
-        let limit = self.session + REPORT_DELAY_MAX;
+        let limit = self.session + MAX_REPORT_DELAY;
         let asked_at = self.sim.nodes.now;
         if self.meter.shards.values().all(|history| asked_at.since(history.last_open) <= limit) {
             return Ok(());
@@ -131,7 +131,7 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
         self.sim.nodes.shut_down(machine)?;
 
         // That is also long enough for `health` to report the shards that have no worker left.
-        let time = self.gap_max().max(self.session * 3 + REPORT_DELAY_MAX);
+        let time = self.gap_max().max(self.session * 3 + MAX_REPORT_DELAY);
         let until = self.sim.nodes.now + time;
         while self.sim.nodes.now < until {
             self.run_for(SAMPLE_INTERVAL)?;

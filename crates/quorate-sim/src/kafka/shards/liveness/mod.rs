@@ -55,15 +55,15 @@ const QUIET_WORKER_WAIT: Duration = Duration::from_secs(30);
 
 /// An ejected worker gets a trial once a minute, so it can have two in this time.
 const CONVERGED_TIME: Duration = Duration::from_secs(65);
-const TRIALS_PER_WORKER_MAX: u32 = 2;
+const MAX_TRIALS_PER_WORKER: u32 = 2;
 
 /// A failed trial moves a shard to the ejected worker and on to a healthy one. A third move can
 /// restore the balance.
-const MOVES_PER_TRIAL_MAX: u64 = 3;
+const MAX_MOVES_PER_TRIAL: u64 = 3;
 
 /// Crashes can coincide with each attempt to open an innocent shard. Further crashes end its
 /// quarantine within this time.
-const FALSE_QUARANTINE_MAX: Duration = Duration::from_secs(90);
+const MAX_FALSE_QUARANTINE: Duration = Duration::from_secs(90);
 
 /// A worker with this many shards can spare one for an empty worker, whatever their loads are.
 const SPARE_SHARDS: usize = 4;
@@ -252,7 +252,7 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
 
         // If there is a healthy worker, suspects are tried on it. It dies only of poison, and then
         // not for long.
-        let may_be_dead = self.plan.poison.is_some() && now.since(since) <= FALSE_QUARANTINE_MAX;
+        let may_be_dead = self.plan.poison.is_some() && now.since(since) <= MAX_FALSE_QUARANTINE;
         let is_excused = self.plan.has_crash_loop() && (may_be_dead || !has_core_worker);
         if !is_excused {
             let detail = format!("{shard}, for {:.1?}", now.since(since));
@@ -367,14 +367,14 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
         // A worker that returns may look like a new one, which gets a trial.
         let faulty_count = self.workers.iter().filter(|worker| !worker.is_core()).count() as u32;
         let returns = self.lost_session_count - lost_sessions_before;
-        let trials = faulty_count * TRIALS_PER_WORKER_MAX + returns;
+        let trials = faulty_count * MAX_TRIALS_PER_WORKER + returns;
 
         let moves = self.meter.totals.moves - before.moves;
         let unserved = self.meter.totals.unserved_time - before.unserved_time;
 
         // A move counts when it begins, so an earlier one can end in this time.
         let unserved_max = self.attempt_time_max() * trials + self.sim.options.call_timeout;
-        if moves > u64::from(trials) * MOVES_PER_TRIAL_MAX || unserved > unserved_max {
+        if moves > u64::from(trials) * MAX_MOVES_PER_TRIAL || unserved > unserved_max {
             let detail = format!(
                 "{moves} moves and {unserved:.1?} without service in {CONVERGED_TIME:?}, with at most {trials} trials"
             );
