@@ -30,7 +30,7 @@ impl BrokerNode {
 
         // This id follows from the node id. A real broker stores a random id on each disk.
         let storage = ReplicaStorageConfig::new(vec![(config.directories[0], "memory".into())]);
-        let mut broker = Broker::with_storage(config, Default::default(), storage);
+        let mut broker = Broker::new(config, Default::default(), storage);
         broker.handle(now, BrokerInput::Start);
 
         let loader = Loader::new(broker.lifecycle().config().program_levels);

@@ -150,7 +150,7 @@ impl Broker {
     /// You keep the [`ReplicaStorage`](crate::replicas::ReplicaStorage) yourself, and run the
     /// broker's [jobs](Broker::poll_storage_job) on it. If the storage uses other threads, also set
     /// a [waker](Broker::set_waker).
-    pub fn with_storage(
+    pub fn new(
         mut lifecycle: LifecycleConfig,
         cache: MetadataCacheConfig,
         storage: ReplicaStorageConfig,

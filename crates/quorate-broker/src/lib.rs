@@ -37,7 +37,7 @@
 //! // Each start needs a new incarnation id. In a real broker, use a random seed.
 //! let config = LifecycleConfig::new(NodeId(4), "search", IncarnationId(Rng::new(1).uuid()));
 //! let directories = ReplicaStorageConfig::new(vec![(config.directories[0], "data".into())]);
-//! let mut broker = Broker::with_storage(config, Default::default(), directories);
+//! let mut broker = Broker::new(config, Default::default(), directories);
 //! broker.handle(controller.now(), BrokerInput::Start);
 //!
 //! while broker.lifecycle().state() != BrokerState::Running {

@@ -77,14 +77,14 @@ impl BrokerNode {
     ///
     /// # Errors
     /// If the recovered state does not allow this node to take part safely.
-    pub fn with_storage(
+    pub fn new(
         config: BrokerNodeConfig,
         storage: ReplicaStorageConfig,
         recovered: PersistentState,
         rng: Rng,
         now: Now,
     ) -> Result<BrokerNode, PersistentStateError> {
-        let new_broker = |lifecycle, cache| Broker::with_storage(lifecycle, cache, storage);
+        let new_broker = |lifecycle, cache| Broker::new(lifecycle, cache, storage);
         BrokerNode::create(config, new_broker, recovered, rng, now)
     }
 

@@ -87,7 +87,7 @@ fn broker() -> BrokerNode {
         static_configs: BTreeMap::new(),
     };
     let storage = ReplicaStorageConfig::new(vec![(DirectoryId(id(2)), "/data".into())]);
-    let mut node = BrokerNode::with_storage(config, storage, initial_state(), Rng::new(1), NOW)
+    let mut node = BrokerNode::new(config, storage, initial_state(), Rng::new(1), NOW)
         .expect("a broker starts");
 
     // The table describes a broker whose program serves the APIs for records.

@@ -79,7 +79,7 @@ pub async fn run(args: &RunArgs, max_level: i16, priority: u32) -> Result<()> {
     let loader = Loader::new(config.program_levels);
     let directory = (node.stored.identity().directory_id, args.node.directory.clone());
     let storage = ReplicaStorageConfig::new(vec![directory]);
-    let broker = Broker::with_storage(config, Default::default(), storage);
+    let broker = Broker::new(config, Default::default(), storage);
     let mut agent =
         Agent { node, loader, broker, replicas: Replicas::default(), calls: JoinSet::new() };
 

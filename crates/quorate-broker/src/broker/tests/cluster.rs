@@ -129,8 +129,7 @@ impl BrokersWithController {
         let directories = directories.iter().map(|id| (*id, "/data".into()));
         let storage = ReplicaStorageConfig::new(directories.collect());
         let config = broker_config(id, self.start_count);
-        self.brokers
-            .insert(id, Broker::with_storage(config, MetadataCacheConfig::default(), storage));
+        self.brokers.insert(id, Broker::new(config, MetadataCacheConfig::default(), storage));
         self.storages.insert(id, EmptyStorage::default());
 
         self.send_input(id, BrokerInput::Start);

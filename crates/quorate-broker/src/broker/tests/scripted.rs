@@ -137,7 +137,7 @@ impl ScriptedBroker {
 fn with_storage() -> ScriptedBroker {
     let storage = ReplicaStorageConfig::new(vec![(broker_directory(1), "/data".into())]);
     ScriptedBroker::start(TestMetadataLog::new().add_broker(1).add_topic(1, "t"), |config, _| {
-        Broker::with_storage(config, Default::default(), storage)
+        Broker::new(config, Default::default(), storage)
     })
 }
 
@@ -253,7 +253,7 @@ fn an_address_that_the_registration_of_this_process_lacks_is_logged_every_ten_mi
     let storage = ReplicaStorageConfig::new(vec![(broker_directory(1), "/data".into())]);
     let mut test = ScriptedBroker::start(TestMetadataLog::new().add_broker(1), |mut config, _| {
         config.address = Some("here:1".into());
-        Broker::with_storage(config, Default::default(), storage)
+        Broker::new(config, Default::default(), storage)
     });
     test.pass_ms(0);
     assert!(test.warnings.is_empty(), "the image has no registration yet");
@@ -283,7 +283,7 @@ fn a_follower_uses_the_inter_broker_listener_or_else_the_first_listener_of_its_b
         let mut test = ScriptedBroker::start(&log, |mut config, _| {
             let own = log.image.broker(NodeId(1)).unwrap();
             config.listeners.extend(own.endpoint("PLAINTEXT").cloned());
-            Broker::with_storage(config, Default::default(), storage)
+            Broker::new(config, Default::default(), storage)
         });
         test.publish();
 
@@ -403,7 +403,7 @@ fn a_directory_counts_as_closed_cleanly_only_with_the_epoch_of_the_previous_proc
         let storage = ReplicaStorageConfig::new(vec![(broker_directory(1), "/data".into())]);
         let mut config = LifecycleConfig::new(NodeId(1), "cluster", IncarnationId(Uuid::ZERO));
         config.previous_broker_epoch = previous_epoch;
-        let broker = Broker::with_storage(config, Default::default(), storage);
+        let broker = Broker::new(config, Default::default(), storage);
         assert_eq!(broker.replicas().directories().next().unwrap().was_closed_cleanly(), is_clean);
     }
 }

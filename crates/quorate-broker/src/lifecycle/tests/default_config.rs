@@ -59,6 +59,6 @@ fn the_default_directory_survives_a_restart() {
 fn a_whole_broker_keeps_the_default_features() {
     let config = default_config(1, &mut Rng::new(1));
     let storage = ReplicaStorageConfig::new(vec![(config.directories[0], "/data".into())]);
-    let broker = Broker::with_storage(config.clone(), Default::default(), storage);
+    let broker = Broker::new(config.clone(), Default::default(), storage);
     assert_eq!(broker.lifecycle().config().features, config.features);
 }

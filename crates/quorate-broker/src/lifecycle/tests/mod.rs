@@ -560,7 +560,7 @@ fn a_broker_stops_instead_of_publishing_an_unsupported_level() {
 
     let config = LifecycleConfig::new(NodeId(1), "cluster", INCARNATION);
     let storage = crate::replicas::ReplicaStorageConfig::new(vec![(directory(9), "data".into())]);
-    let mut broker = crate::Broker::with_storage(config, Default::default(), storage);
+    let mut broker = crate::Broker::new(config, Default::default(), storage);
     broker.publish_image(at(0), image, Offset(1));
 
     assert_eq!(broker.lifecycle().state(), BrokerState::ShuttingDown);

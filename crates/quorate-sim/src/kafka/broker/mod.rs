@@ -64,7 +64,7 @@ impl BrokerProcess {
         });
 
         let listener = Listener::new(rng.clone());
-        let mut node = BrokerNode::with_storage(config, storage, recovered, rng, now)?;
+        let mut node = BrokerNode::new(config, storage, recovered, rng, now)?;
         node.set_router_config(listener::router_config());
         let conn_ids = node.conn_ids().clone();
 

@@ -41,7 +41,7 @@ fn partition_id(topic: u8, index: i32) -> PartitionId {
 fn registered_broker() -> Broker {
     let config = LifecycleConfig::new(LOCAL_BROKER, "cluster", IncarnationId(uuid(1)));
     let storage = ReplicaStorageConfig::new(vec![(DirectoryId(uuid(1)), PathBuf::new())]);
-    let mut broker = Broker::with_storage(config, MetadataCacheConfig::default(), storage);
+    let mut broker = Broker::new(config, MetadataCacheConfig::default(), storage);
 
     broker.handle(at(0), BrokerInput::Start);
     let registration = std::iter::from_fn(|| broker.poll()).find_map(|output| match output {

@@ -236,7 +236,7 @@ impl BrokerSpec {
         let mut config = self.node_config(opened.local, previous_epoch, &mut rng);
         config.lifecycle.closed_replicas = closed_replicas.unwrap_or_default();
         config.lifecycle.has_own_controller = controller.is_some();
-        let node = BrokerNode::with_storage(config, storage_config, opened.state, rng, now)
+        let node = BrokerNode::new(config, storage_config, opened.state, rng, now)
             .map_err(|error| StartError::from_raft_error(&self.metadata_log_dir, error))?;
 
         let (messages, receiver) = message_channel();
