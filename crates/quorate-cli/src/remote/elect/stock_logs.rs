@@ -35,8 +35,26 @@ const DEBUGGING_REPLICA_ID: i32 = -2;
 const LATEST_TIMESTAMP: i64 = -1;
 const EARLIEST_TIMESTAMP: i64 = -2;
 
-/// A partition, and the place for one replica's log.
-type WantedLog<'a> = (&'a OfflinePartition, &'a mut Result<LogEpochs, String>);
+/// The log of one replica that a broker is asked for.
+struct WantedLog<'a> {
+    partition: &'a OfflinePartition,
+    /// The place for the result.
+    log: &'a mut Result<LogEpochs, String>,
+}
+
+/// What ListOffsets returns for the start or the end of a log.
+#[derive(Clone, Copy, PartialEq)]
+struct ListedOffset {
+    offset: Offset,
+    epoch: LeaderEpoch,
+}
+
+/// Where the records of an epoch end, as a Fetch reports it.
+#[derive(Clone, Copy)]
+struct EpochEnd {
+    epoch: LeaderEpoch,
+    end: Offset,
+}
 
 /// Reads the unreported logs from the active brokers that have a Kafka listener.
 pub fn read_missing_logs(
@@ -48,7 +66,8 @@ pub fn read_missing_logs(
     let mut by_broker: BTreeMap<i32, Vec<WantedLog<'_>>> = BTreeMap::new();
     for ComparedPartition { state, replicas } in partitions {
         for replica in replicas.iter_mut().filter(|replica| replica.log.is_err()) {
-            by_broker.entry(replica.id()).or_default().push((state, &mut replica.log));
+            let wanted = by_broker.entry(replica.id()).or_default();
+            wanted.push(WantedLog { partition: state, log: &mut replica.log });
         }
     }
 
@@ -63,8 +82,8 @@ pub fn read_missing_logs(
                 if let Err(error) = read_broker(broker, listener, config, &mut wanted) {
                     let reason =
                         format!("the request failed: {}", output::error_with_causes(&error));
-                    for (_, log) in wanted.into_iter().filter(|(_, log)| log.is_err()) {
-                        *log = Err(reason.clone());
+                    for unread in wanted.into_iter().filter(|wanted| wanted.log.is_err()) {
+                        *unread.log = Err(reason.clone());
                     }
                 }
             });
@@ -102,15 +121,18 @@ fn read_broker(
         let starts = list_offsets(&connection, batch, EARLIEST_TIMESTAMP)?;
 
         let mut searches = Vec::new();
-        for (((partition, _), start), end) in batch.iter().zip(starts).zip(ends) {
-            searches.push(
-                start.and_then(|start| Ok(EpochSearch::new(start, end?.1, partition.leader_epoch))),
-            );
+        for (index, wanted) in batch.iter().enumerate() {
+            searches.push(match (starts[index], ends[index]) {
+                (Ok(start), Ok(end)) => {
+                    Ok(EpochSearch::new(start, end.offset, wanted.partition.leader_epoch))
+                }
+                (Err(code), _) | (_, Err(code)) => Err(code),
+            });
         }
         while fetch_next_epochs(&connection, batch, &mut searches)? {}
 
-        for ((_, log), search) in batch.iter_mut().zip(searches) {
-            **log = search
+        for (wanted, search) in batch.iter_mut().zip(searches) {
+            *wanted.log = search
                 .map_err(|code| format!("the broker returned {code}"))
                 .and_then(EpochSearch::finish);
         }
@@ -156,15 +178,15 @@ fn list_offsets(
     connection: &Connection,
     wanted: &[WantedLog<'_>],
     timestamp: i64,
-) -> anyhow::Result<Vec<Result<(LeaderEpoch, Offset), ErrorCode>>> {
-    let topics = wanted.chunk_by(|(a, _), (b, _)| a.topic == b.topic).map(|of_topic| {
-        let partitions = of_topic.iter().map(|(partition, _)| ListOffsetsPartition {
+) -> anyhow::Result<Vec<Result<ListedOffset, ErrorCode>>> {
+    let topics = wanted.chunk_by(|a, b| a.partition.topic == b.partition.topic).map(|of_topic| {
+        let partitions = of_topic.iter().map(|WantedLog { partition, .. }| ListOffsetsPartition {
             partition_index: partition.index,
             current_leader_epoch: partition.leader_epoch,
             timestamp,
             ..Default::default()
         });
-        let name = of_topic[0].0.topic.clone();
+        let name = of_topic[0].partition.topic.clone();
         ListOffsetsTopic { name, partitions: partitions.collect(), ..Default::default() }
     });
     let response = connection.send(&ListOffsetsRequest {
@@ -179,12 +201,13 @@ fn list_offsets(
             topic.partitions.iter().map(|found| ((&topic.name, found.partition_index), found)),
         );
     }
-    let offsets = wanted.iter().map(|(partition, _)| {
+    let offsets = wanted.iter().map(|WantedLog { partition, .. }| {
         match results.get(&(&partition.topic, partition.index)) {
             Some(found) if !found.error_code.is_none() => Ok(Err(found.error_code)),
-            Some(found) if found.offset >= 0 => {
-                Ok(Ok((LeaderEpoch(found.leader_epoch), Offset(found.offset))))
-            }
+            Some(found) if found.offset >= 0 => Ok(Ok(ListedOffset {
+                offset: Offset(found.offset),
+                epoch: LeaderEpoch(found.leader_epoch),
+            })),
             _ => bail!("the response to ListOffsets lacks an offset"),
         }
     });
@@ -199,7 +222,7 @@ fn fetch_next_epochs(
 ) -> anyhow::Result<bool> {
     let mut topics = BTreeMap::new();
     let mut pending = BTreeMap::new();
-    for ((partition, _), search) in wanted.iter().zip(searches) {
+    for (WantedLog { partition, .. }, search) in wanted.iter().zip(searches) {
         let Some(epoch) = search.as_ref().ok().and_then(EpochSearch::next_epoch) else {
             continue;
         };
@@ -233,7 +256,8 @@ fn fetch_next_epochs(
             let end = Offset(found.diverging_epoch.end_offset);
             match (found.error_code, &mut *result) {
                 (ErrorCode::None, Ok(search)) if (0..=requested).contains(&epoch) => {
-                    search.on_response(requested, Some((LeaderEpoch(epoch), end)));
+                    search
+                        .on_response(requested, Some(EpochEnd { epoch: LeaderEpoch(epoch), end }));
                 }
                 (ErrorCode::None, _) => bail!("the response to Fetch lacks the end of an epoch"),
                 (ErrorCode::OffsetOutOfRange, Ok(search)) => search.on_response(requested, None),
@@ -257,11 +281,8 @@ struct EpochSearch {
 }
 
 impl EpochSearch {
-    fn new(
-        (first_epoch, start): (LeaderEpoch, Offset),
-        end: Offset,
-        leader_epoch: i32,
-    ) -> EpochSearch {
+    fn new(first: ListedOffset, end: Offset, leader_epoch: i32) -> EpochSearch {
+        let ListedOffset { offset: start, epoch: first_epoch } = first;
         let mut log = LogEpochs { start, ends: Vec::new() };
 
         // Without its epoch, an expired log would seem to contain a shorter log of a later epoch.
@@ -281,7 +302,7 @@ impl EpochSearch {
         self.log.ends.last().map(|(oldest, _)| oldest.0 - 1).filter(|epoch| *epoch >= 0)
     }
 
-    fn on_response(&mut self, requested: i32, found: Option<(LeaderEpoch, Offset)>) {
+    fn on_response(&mut self, requested: i32, found: Option<EpochEnd>) {
         if self.untested.is_empty() {
             return self.add_earlier_epoch(found);
         }
@@ -290,10 +311,10 @@ impl EpochSearch {
         // leader which has written nothing.
         let (low, high) = self.untested.clone().into_inner();
         self.untested = match found {
-            Some((_, end)) if end < self.end => {
+            Some(found) if found.end < self.end => {
                 requested.saturating_add(1)..=high.min(i32::MAX - 1)
             }
-            Some((epoch, _)) => {
+            Some(EpochEnd { epoch, .. }) => {
                 self.log.ends = vec![(epoch, self.end)];
                 low..=epoch.0 - 1
             }
@@ -301,14 +322,14 @@ impl EpochSearch {
         };
     }
 
-    fn add_earlier_epoch(&mut self, found: Option<(LeaderEpoch, Offset)>) {
-        match found.filter(|(_, end)| *end > self.log.start) {
+    fn add_earlier_epoch(&mut self, found: Option<EpochEnd>) {
+        match found.filter(|found| found.end > self.log.start) {
             // Below its first epoch, Kafka echoes each requested epoch with the same offset.
-            Some((_, end)) if self.log.ends.last().is_some_and(|(_, later)| end >= *later) => {
+            Some(found) if self.log.ends.last().is_some_and(|(_, later)| found.end >= *later) => {
                 self.log.ends.pop();
                 self.has_reached_start = true;
             }
-            Some(epoch) => self.log.ends.push(epoch),
+            Some(found) => self.log.ends.push((found.epoch, found.end)),
             None => self.has_reached_start = true,
         }
     }
@@ -328,7 +349,8 @@ mod tests {
     /// Searches a log that ends at offset 100. `starts` is Kafka's leader-epoch-checkpoint.
     fn search(start: i64, starts: &[(i32, i64)]) -> Option<Vec<(i32, i64)>> {
         let first_epoch = LeaderEpoch(starts.first().map_or(-1, |(epoch, _)| *epoch));
-        let mut search = EpochSearch::new((first_epoch, Offset(start)), Offset(100), 1000);
+        let first = ListedOffset { offset: Offset(start), epoch: first_epoch };
+        let mut search = EpochSearch::new(first, Offset(100), 1000);
         while let Some(requested) = search.next_epoch() {
             let floor = starts.iter().map(|(epoch, _)| *epoch).rfind(|epoch| *epoch <= requested);
             let end = match starts.iter().find(|(epoch, _)| *epoch > requested) {
@@ -336,7 +358,7 @@ mod tests {
                 None => (floor == Some(requested)).then_some(100),
             };
             let epoch = LeaderEpoch(floor.unwrap_or(requested));
-            search.on_response(requested, end.map(|end| (epoch, Offset(end))));
+            search.on_response(requested, end.map(|end| EpochEnd { epoch, end: Offset(end) }));
         }
         Some(search.finish().ok()?.ends.iter().map(|(epoch, end)| (epoch.0, end.0)).collect())
     }
