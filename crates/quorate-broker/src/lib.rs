@@ -70,16 +70,17 @@
 //! A `Broker` combines these parts, which you can also use alone:
 //!
 //! - [`lifecycle`] handles registration, heartbeats, fencing and controlled shutdown.
-//! - [`cache`] responds to Metadata, DescribeCluster, DescribeTopicPartitions and ApiVersions
-//!   requests.
+//! - [`cache`] responds to the requests with which Kafka's clients discover the brokers and the
+//!   leader of each partition, such as Metadata and DescribeCluster.
 //! - [`replicas`] turns metadata changes into jobs for a
 //!   [`ReplicaStorage`](replicas::ReplicaStorage). For each partition that the broker leads, it
-//!   also maintains the in-sync replica set (ISR) and the high watermark. A
+//!   also maintains the in-sync replica set (ISR) and the partition's high watermark, which is the
+//!   end of the data that all in-sync replicas have. A
 //!   [`PartitionReplica`](replicas::PartitionReplica) replicates your log over your own protocol.
 //! - [`shards`] opens and closes the shards of a worker, and maintains the worker's lease. To run a
 //!   worker, use `WorkerSpec` of the crate `quorate`.
 //! - [`isr`] sends the ISR changes of partition leaders to the controller.
-//! - [`directory_assignments`] tells the controller which log directory holds each replica.
+//! - [`directory_assignments`] tells the controller which of the broker's disks holds each replica.
 //!
 //! The crate does no I/O. Its inputs are the time, responses and metadata images, and its outputs
 //! are requests. The *driver*, which is your code around the crate, finds the active controller and

@@ -73,11 +73,15 @@
 //! |---|---|
 //! | [`cluster::ClusterControlManager`] | registrations, broker epochs, fencing, controlled shutdown |
 //! | [`heartbeat::BrokerHeartbeatManager`] | sessions and their expiry; the state that each broker should have |
-//! | [`replication::ReplicationControlManager`] | topics, leaders, in-sync replicas (ISR), eligible leader replicas (ELR), reassignments, directories |
+//! | [`replication::ReplicationControlManager`] | topics, leaders, in-sync replicas (ISR), moves of replicas, the disk of each replica |
 //!
-//! `QuorumController` itself handles the rest: configurations, feature levels, ACLs, quotas,
-//! credentials, delegation tokens and producer ids. Beyond Kafka, it assigns [`shards`] to workers,
-//! and balances shards and leaders.
+//! The replication manager also tracks *eligible leader replicas* (ELR). They have left the ISR,
+//! but still have all committed data.
+//!
+//! `QuorumController` itself handles the rest: configurations, upgrades of the metadata's format,
+//! permissions (ACLs), quotas, passwords, login tokens, and *producer ids*, with which Kafka's
+//! brokers recognize a repeated write. Beyond Kafka, it assigns [`shards`] to workers, and balances
+//! shards and leaders.
 //!
 //! # A controller with its own record types
 //!
@@ -85,13 +89,14 @@
 //! implements the engine's [`CommandHandler`](quorate_engine::CommandHandler), and
 //! [`ControllerContext`], whose documentation lists the requirements. The feature `conformance`
 //! adds a test suite for those requirements, and `tests/own_records` in this crate is a complete
-//! example. Such a controller is itself responsible for authorization, quotas, policies, feature
-//! upgrades and the validation of configurations.
+//! example. Such a controller is itself responsible for authorization, quotas, plugins that approve
+//! topics and configurations, upgrades and the validation of configurations.
 //!
-//! Work that grows with the size of the cluster runs in steps: a command saves its progress and
-//! pauses ([`Proposal::pause`](quorate_engine::Proposal::pause)). The engine stores only one
-//! progress value per command, so two methods that pause cannot share a command. The managers
-//! therefore have two kinds of methods:
+//! The engine runs *commands*, which handle requests, and periodic *tasks*. Work that grows with
+//! the size of the cluster runs in steps: a command saves its progress and pauses
+//! ([`Proposal::pause`](quorate_engine::Proposal::pause)). The engine stores only one progress
+//! value per command, so a command can call only one method of a manager that may pause. The
+//! managers therefore have two kinds of methods:
 //!
 //! - A method named `handle_…` is a **whole command**, and a method named `run_…` is a **whole
 //!   task**. Such a method may pause, and may allow its records to be split into several batches.

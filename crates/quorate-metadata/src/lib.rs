@@ -46,10 +46,10 @@
 //!
 //! # The parts
 //!
-//! A [`MetadataImage`] contains all metadata at one offset of the log: features, brokers,
-//! controllers, topics, configurations, quotas, producer ids, ACLs, credentials, tokens, and
-//! user-defined [`Tables`]. Cloning an image is cheap, because a clone copies a few pointers and
-//! shares the rest.
+//! A [`MetadataImage`] contains all metadata at one offset of the log: brokers, controllers,
+//! topics, configurations, quotas, permissions (ACLs), credentials, the versions of the metadata's
+//! format, and user-defined [`Tables`], among others. Cloning an image is cheap, because a clone
+//! copies a few pointers and shares the rest.
 //!
 //! - [`MetadataStateMachine`] applies records to an image. It is a state machine for
 //!   `quorate-engine`.
@@ -60,8 +60,8 @@
 //! - [`SnapshotBatches`] writes an image as a snapshot, and [`SnapshotLoader`] loads a snapshot
 //!   into an image.
 //! - The [`authorizer`] checks a client's permissions against the ACLs in an image.
-//! - With the feature `directory`, `directory::StoredMetadata` reads the metadata in a log
-//!   directory.
+//! - With the feature `directory`, `directory::StoredMetadata` reads the metadata from the files in
+//!   which a node keeps the metadata log.
 //! - With the feature `serde`, `Table` provides typed access to the keys and values of a
 //!   user-defined table.
 //! - The feature `triomphe` speeds up changing and loading partitions. quorate's Kafka nodes enable

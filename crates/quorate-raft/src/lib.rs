@@ -1,4 +1,4 @@
-//! KRaft (KIP-595), Kafka's variant of the Raft consensus algorithm, as a state machine without
+//! KRaft, Kafka's variant of the Raft consensus algorithm, as a state machine without
 //! I/O.
 //!
 //! Raft lets a group of nodes elect a leader and agree on a log, even if a minority of the nodes
@@ -9,15 +9,23 @@
 //! everything that concerns the disk, so you only send its messages and tell it the time. Its
 //! documentation has an example, and the guide `docs/raft.md` has a whole program with four nodes.
 //!
-//! Inside is [`Raft`], the state machine itself. It supports elections with pre-vote (KIP-996) and
-//! check-quorum, replication by Fetch with long polls, truncation, observers, snapshots (KIP-630)
-//! and voter changes (KIP-853). Its peers can be controllers and brokers of Kafka 4.0 to 4.4.
+//! Inside is [`Raft`], the state machine itself. Its peers can be controllers and brokers of Kafka
+//! 4.0 to 4.4. It follows these Kafka Improvement Proposals (KIPs):
+//!
+//! - Elections and replication (KIP-595). A leader that has lost contact with the majority resigns,
+//!   and *observers* follow the log without voting.
+//! - Pre-vote (KIP-996): a node first asks whether it could win, so that a hopeless election does
+//!   not depose the leader.
+//! - Snapshots (KIP-630).
+//! - Voter changes (KIP-853). A quorum whose voters can change is *dynamic*, and any other is
+//!   *static*.
 //!
 //! The state machine reads no clock, socket, file or random source. You pass in the time, a seeded
 //! random generator and [`RaftInput`]s, and you execute the [`RaftOutput`]s that come out.
-//! [`Raft::deadline`] tells you when the next tick is due. The state machine reads only the bounds
-//! and the control records of a [`RaftBatch`]. The payload is opaque, so this crate is independent
-//! of Kafka's wire format and metadata records.
+//! [`Raft::deadline`] tells you when the next tick is due. The state machine reads only the offsets
+//! of a [`RaftBatch`] and its *control records*, which Raft writes itself, for example for a new
+//! leader. The payload is opaque, so this crate is independent of Kafka's wire format and metadata
+//! records.
 //!
 //! # Raft and KRaft
 //! KRaft follows Raft's safety rules, but uses different messages, because followers pull records
@@ -32,7 +40,8 @@
 //! | commit index | high watermark: the offset after the last committed record |
 //! | AppendEntries | the response to a Fetch |
 //! | the acknowledgement of AppendEntries | the offset of the next Fetch |
-//! | heartbeat | the response to a Fetch without records; BeginQuorumEpoch for a voter that does not fetch |
+//! | heartbeat | an empty response to a Fetch |
+//! | a new leader's first heartbeat | the request BeginQuorumEpoch, which the leader repeats while a voter does not fetch |
 //! | no-op entry of a new leader | LeaderChange record |
 //! | configuration, non-voting member | voter set, observer |
 //!
@@ -40,7 +49,7 @@
 //!
 //! | Rules | File |
 //! |---|---|
-//! | votes, timeouts, the leader's lease | `election.rs` |
+//! | votes, timeouts, denying votes while a leader works | `election.rs` |
 //! | the timer of each role | `timer.rs` |
 //! | roles and restarts | `role.rs` |
 //! | epochs and leaders that peers report | `responses.rs`, `quorum_epoch.rs` |
@@ -65,8 +74,8 @@
 //! | Output | What must be durable first |
 //! |---|---|
 //! | requests and responses with an epoch, granted votes | the election state with that epoch and vote |
-//! | a controller's fetch | all records before the fetch offset |
-//! | a broker's fetch | earlier truncations and snapshot installations; up to 63 appends may still be pending |
+//! | the fetch of a node that [can be a voter](Config::is_controller) | all records before the fetch offset |
+//! | the fetch of any other node | earlier truncations and snapshot installations, but not the latest appends |
 //! | the leader's high watermark | the records on a majority of the voters and on this node |
 //! | a follower's high watermark | the records on this node |
 //! | the response to a voter change with `ack_when_committed` | the record of the change on a majority of the voters |
@@ -120,12 +129,13 @@
 //!   load takes about one round trip.
 //! - If a fetch response contains a damaged batch, the valid batches before that batch are still
 //!   used.
-//! - Contradictory messages are ignored, whereas Kafka exits. A missing `quorum-state` file is an
-//!   error.
+//! - Contradictory messages are ignored, whereas Kafka exits. A log without its [`ElectionState`],
+//!   which Kafka keeps in the file `quorum-state`, is an error.
 //! - A voter whose removal is not yet committed still stands for election, because it may be the
 //!   only voter that can win.
-//! - A voter change is refused with `NOT_ENOUGH_REPLICAS` unless a majority of the new voter set
-//!   fetches after the request has arrived. Once the change is appended, the only possible error is
+//! - Before it changes the voters, the leader waits for a new fetch from a majority of the new
+//!   voter set, which proves that they are running. Otherwise it refuses with
+//!   `NOT_ENOUGH_REPLICAS`. Once the change is appended, the only possible error is
 //!   `REQUEST_TIMED_OUT`; see [`rpc::VoterChangeResponse::is_refusal`].
 //! - If a controller starts with the node id of a voter that is still running, the new controller
 //!   does not replace that voter; see [`IdentityConflict`].
