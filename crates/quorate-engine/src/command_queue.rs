@@ -48,6 +48,8 @@ pub(crate) struct QueuedCommand<C> {
     pub id: CommandId,
     pub priority: Priority,
     pub ordering_key: Option<u64>,
+    pub size: usize,
+    pub received_at: Option<MonoTime>,
     pub command: C,
     pub expires_at: Option<MonoTime>,
 }

@@ -106,21 +106,35 @@ impl<C: CommandHandler> Engine<C> {
         command: C::Command,
         expires_at: Option<MonoTime>,
     ) {
-        let ordering_key = C::ordering_key(&command);
-        let command = QueuedCommand { id, priority, ordering_key, command, expires_at };
-        match &self.role {
-            EngineRole::Leader(_) => {
-                if self.queue.push(command).is_err() {
-                    self.respond(id, Err(CommandError::QueueFull));
-                } else {
-                    #[cfg(feature = "tracing")]
-                    crate::trace::log_queued(id, priority);
-                }
-            }
+        let epoch = match &self.role {
+            EngineRole::Leader(leader) => leader.epoch,
             EngineRole::Standby | EngineRole::Elected { .. } => {
-                self.respond(id, Err(CommandError::NotActive))
+                return self.respond(id, Err(CommandError::NotActive));
             }
-            EngineRole::Failed => self.respond(id, Err(CommandError::Failed)),
+            EngineRole::Failed => return self.respond(id, Err(CommandError::Failed)),
+        };
+
+        // These functions may be a user's code. Their panic fails this command only.
+        let queued = catch_panic(|| QueuedCommand {
+            id,
+            priority,
+            ordering_key: C::ordering_key(&command),
+            size: C::command_size(&command),
+            received_at: C::received_at(&command),
+            command,
+            expires_at,
+        });
+        match queued.map(|command| self.queue.push(command)) {
+            Ok(Ok(())) => {
+                #[cfg(feature = "tracing")]
+                crate::trace::log_queued(id, priority);
+            }
+            Ok(Err(_)) => self.respond(id, Err(CommandError::QueueFull)),
+            Err(panic) => {
+                let error = EngineError::Command { epoch, id, cause: ErrorCause::Panicked(panic) };
+                self.outputs.push_back(EngineOutput::Error(error));
+                self.respond(id, Err(CommandError::Failed));
+            }
         }
     }
 

@@ -78,6 +78,8 @@ pub(crate) struct ProposalResult<R, E> {
     pub records: Vec<R>,
     /// Work of this step other than records.
     pub non_record_work: usize,
+    /// The size of the response, which the round sets after the handler has returned.
+    pub response_bytes: usize,
     pub allow_split: bool,
     pub dry_run: bool,
     /// Whether the response need not wait for earlier records.
@@ -94,6 +96,7 @@ impl<R, E> Default for ProposalResult<R, E> {
         ProposalResult {
             records: Vec::new(),
             non_record_work: 0,
+            response_bytes: 0,
             allow_split: false,
             dry_run: false,
             can_respond_early: false,

@@ -129,16 +129,23 @@ impl<C: CommandHandler> RoundProgress<C> {
     fn add_result_sizes(
         &mut self,
         job: &JobKind<C>,
-        records: &[C::Record],
+        result: &mut ProposalResult<C::Record, C::Error>,
         outcome: Option<&JobOutcome<C::Response>>,
     ) {
-        let is_command = matches!(job, JobKind::Command(_));
-        let record_bytes = if is_command { records.iter().map(C::record_size).sum() } else { 0 };
+        let record_bytes = match job {
+            JobKind::Command(_) => {
+                result.records.iter().map(C::record_size).fold(0, usize::saturating_add)
+            }
+            JobKind::Bootstrap | JobKind::Task(_) => 0,
+        };
         self.has_sized_records = record_bytes > 0;
-        self.bytes += record_bytes;
+        self.bytes = self.bytes.saturating_add(record_bytes);
 
+        // The size comes from the user's code, so it is capped to keep the sums from overflowing.
+        // One response of that size fills the backlog anyway.
         if let Some(JobOutcome::Response(response)) = outcome {
-            self.bytes += response_bytes::<C>(response);
+            result.response_bytes = C::response_size(response).min(MAX_BACKLOG_BYTES);
+            self.bytes = self.bytes.saturating_add(result.response_bytes);
         }
     }
 }
@@ -226,7 +233,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         while let Some(kind) = self.next_job(round) {
             self.record_job_start(&kind);
             if let JobKind::Command(command) = &kind {
-                round.bytes += C::command_size(&command.command);
+                round.bytes = round.bytes.saturating_add(command.size);
             }
             let job = Job { kind, progress: None, has_appended: false, log_end };
             self.run_controller_job(round, job)?;
@@ -293,7 +300,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
     fn record_job_start(&mut self, job: &JobKind<C>) {
         self.stats.operations_started += 1;
         if let JobKind::Command(command) = job
-            && let Some(received_at) = C::received_at(&command.command)
+            && let Some(received_at) = command.received_at
         {
             self.stats.record_queue_time(self.now.since(received_at));
         }
@@ -423,10 +430,13 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         };
 
         self.outputs.extend(result.background_jobs.drain(..).map(EngineOutput::Job));
-        round.add_result_sizes(&job.kind, &result.records, outcome.as_ref().ok());
         if matches!(job.kind, JobKind::Command(_)) {
             round.command_work = round.command_work.saturating_add(result.non_record_work);
         }
+
+        // The sizes come from the controller too. Before the append, a panic can still be undone.
+        catch_panic(|| round.add_result_sizes(&job.kind, &mut result, outcome.as_ref().ok()))
+            .map_err(ErrorCause::Panicked)?;
 
         // The proposal's reason overrides the result, because the controller may have ignored a
         // failed push.
@@ -662,7 +672,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
                 let id = command.id;
                 match confirmation {
                     Some(needed) => {
-                        let bytes = response_bytes::<C>(&response);
+                        let bytes = proposal.response_bytes;
                         self.leader.unconfirmed.push(self.now, id, response, bytes, needed);
                     }
                     None => {
@@ -674,7 +684,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
                 // A command without records also waits for `end`: its response reveals the
                 // speculative state, which a change of leader can still discard.
                 let transaction = self.leader.speculative.transaction_start_offset();
-                let bytes = response_bytes::<C>(&response);
+                let bytes = proposal.response_bytes;
                 let id = command.id;
                 self.pending_responses.push(id, response, bytes, end, transaction, confirmation);
             }
@@ -707,10 +717,4 @@ impl<C: CommandHandler> RoundContext<'_, C> {
     fn report_error(&mut self, error: EngineError<C::Error, C::Task>) {
         self.outputs.push_back(EngineOutput::Error(error));
     }
-}
-
-/// The size comes from the user's code, so it is capped to keep the sums from overflowing. One
-/// response of this size fills the backlog anyway.
-fn response_bytes<C: CommandHandler>(response: &C::Response) -> usize {
-    C::response_size(response).min(MAX_BACKLOG_BYTES)
 }

@@ -28,6 +28,16 @@ enum Hook {
 /// The record that panics in [`Hook::Apply`].
 const PANICKING_RECORD: u64 = 13;
 
+// These functions have no `self`, so their argument selects the panic.
+const PANICS_IN_ORDERING_KEY: u64 = 1001;
+const PANICS_IN_COMMAND_SIZE: u64 = 1002;
+const PANICS_IN_RECEIVED_AT: u64 = 1003;
+const PANICS_IN_RECORD_SIZE: u64 = 1004;
+const PANICS_IN_RESPONSE_SIZE: u64 = 2000;
+
+/// A command whose own size and whose record's size overflow any sum.
+const HUGE: u64 = 1005;
+
 /// Adds up its commands, and panics in the given function.
 struct Sum {
     panics_in: Cell<Option<Hook>>,
@@ -76,6 +86,31 @@ impl CommandHandler for Sum {
             self.panic_if_selected(Hook::Handle);
         }
         Ok(*proposal.state())
+    }
+
+    fn ordering_key(more: &u64) -> Option<u64> {
+        assert_ne!(*more, PANICS_IN_ORDERING_KEY);
+        None
+    }
+
+    fn command_size(more: &u64) -> usize {
+        assert_ne!(*more, PANICS_IN_COMMAND_SIZE);
+        if *more == HUGE { usize::MAX } else { 1 }
+    }
+
+    fn received_at(more: &u64) -> Option<MonoTime> {
+        assert_ne!(*more, PANICS_IN_RECEIVED_AT);
+        None
+    }
+
+    fn record_size(more: &u64) -> usize {
+        assert_ne!(*more, PANICS_IN_RECORD_SIZE);
+        if *more == HUGE { usize::MAX } else { 0 }
+    }
+
+    fn response_size(sum: &u64) -> usize {
+        assert!(*sum < PANICS_IN_RESPONSE_SIZE);
+        1
     }
 
     fn tasks(&self) -> Vec<((), Duration)> {
@@ -195,6 +230,32 @@ fn a_panic_before_the_append_fails_one_command() {
         assert_eq!(*node.engine.state(), 3, "{hook:?}");
         assert_eq!(node.engine.soft_state().unwrap().0, 3, "quota after {hook:?}");
     }
+}
+
+#[test]
+fn a_panic_while_a_command_is_inspected_fails_that_command() {
+    for id in [
+        PANICS_IN_ORDERING_KEY,
+        PANICS_IN_COMMAND_SIZE,
+        PANICS_IN_RECEIVED_AT,
+        PANICS_IN_RECORD_SIZE,
+        PANICS_IN_RESPONSE_SIZE,
+    ] {
+        let mut node = Node::new(None);
+        let outputs = node.run_commands(&[1, id, 2], 9);
+
+        assert_eq!(errors(&outputs), 1, "{id}: {outputs:?}");
+        assert_eq!(response(&outputs, id), Some(Err(CommandError::Failed)));
+        assert_eq!(response(&outputs, 2), Some(Ok(3)), "{id}");
+        assert_eq!(*node.engine.state(), 3, "{id}");
+    }
+}
+
+#[test]
+fn the_largest_size_overflows_nothing() {
+    let mut node = Node::new(None);
+    let outputs = node.run_commands(&[1, HUGE], 9);
+    assert_eq!(response(&outputs, HUGE), Some(Ok(1 + HUGE)));
 }
 
 #[test]
