@@ -12,8 +12,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use quorate_raft::{
-    Config, Destination, OutboundId, RaftInput, RaftOutput, RequestId, RpcError, StorageIdentity,
-    StoredRaft, rpc,
+    Config, Destination, OutboundId, RaftInput, RaftOutput, RaftStorageError, RequestId, RpcError,
+    StorageIdentity, StoredRaft, rpc,
 };
 use quorate_types::{Endpoint, MonoTime, NodeId, ReplicaKey, Rng, Voter, VoterSet};
 use tokio::net::TcpListener;
@@ -148,10 +148,16 @@ impl RaftNode {
         config.is_controller = is_controller;
 
         let file = args.node.directory.join(STORAGE_FILE);
+        let cannot_start = || format!("cannot start from {}", file.display());
+
+        // Opening would create the file, for example in the mount point of a missing disk.
+        if !file.try_exists().with_context(cannot_start)? {
+            return Err(RaftStorageError::NotFormatted).with_context(cannot_start);
+        }
         let storage = RedbStorage::open(&file)?;
         let stored =
             StoredRaft::open(storage, &args.cluster_id, config, None, new_rng()?, MonoTime::ZERO)
-                .with_context(|| format!("cannot start from {}", file.display()))?;
+                .with_context(cannot_start)?;
 
         let address = args.node.address;
         let listener = TcpListener::bind(address).await;

@@ -165,6 +165,7 @@ async fn slow_the_first_voter_returns_with_a_replaced_disk_only_after_formatting
     test.cluster.start_nodes([1])?;
     let log = test.wait_for_failure(1).await?;
     assert!(log.contains("the storage is not formatted"), "{log}");
+    assert!(!test.cluster.processes.directory(1).join("raft.redb").exists());
 
     test.cluster.processes.format(1)?;
     test.cluster.start_nodes([1])?;
