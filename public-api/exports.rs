@@ -53,7 +53,7 @@ impl Crate {
                 }
                 fields.values().for_each(|field| self.named_types(field, found));
             }
-            Value::Array(values) => values.iter().for_each(|it| self.named_types(it, found)),
+            Value::Array(values) => values.iter().for_each(|value| self.named_types(value, found)),
             _ => {}
         }
     }

@@ -480,7 +480,7 @@ mod tests {
     #[tokio::test]
     async fn a_request_that_has_waited_tries_every_node_in_the_time_that_is_left() {
         let silent = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let addresses = silent.each_ref().map(|it| it.local_addr().unwrap().to_string());
+        let addresses = silent.each_ref().map(|socket| socket.local_addr().unwrap().to_string());
         let client = Client::<Nothing>::new(&addresses.join(","));
 
         let attempts = Mutex::new(RequestAttempts::new(ClientRequest::Read).unwrap());

@@ -190,7 +190,7 @@ mod tests {
     /// The assignments of a text, as `line key=value`.
     fn formatted_properties(text: &str) -> Vec<String> {
         let properties = parse_properties(text.as_bytes()).unwrap().into_iter();
-        properties.map(|it| format!("{} {}={}", it.line, it.key, it.value)).collect()
+        properties.map(|entry| format!("{} {}={}", entry.line, entry.key, entry.value)).collect()
     }
 
     #[test]

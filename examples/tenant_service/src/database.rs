@@ -378,7 +378,7 @@ mod tests {
 
             let store = &location.storage.store;
             let listing = store.list(Some(&location.path.clone().join(directory)));
-            let mut files: Vec<_> = listing.map(|it| it.unwrap().location).collect().await;
+            let mut files: Vec<_> = listing.map(|file| file.unwrap().location).collect().await;
             files.sort();
             let lost = &files[files.len() - position_from_end];
             store.delete(lost).await.unwrap();

@@ -362,10 +362,10 @@ struct OutcomeJson<'a> {
 
 /// Prints the results. Returns `false` if there was an error.
 fn print_topic_outcomes(outcomes: &[TopicOutcome], as_json: bool) -> bool {
-    for it in outcomes.iter().filter(|_| !as_json) {
-        match &it.result {
-            Ok(done) => output::print_line(format_args!("{} {done}", it.name)),
-            Err(error) => output::print_error(format_args!("{}: {error}", it.name)),
+    for outcome in outcomes.iter().filter(|_| !as_json) {
+        match &outcome.result {
+            Ok(done) => output::print_line(format_args!("{} {done}", outcome.name)),
+            Err(error) => output::print_error(format_args!("{}: {error}", outcome.name)),
         }
     }
     if as_json {

@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn prometheus_names_follow_from_kafkas_names() {
         fn names<M>(metrics: &[MetricDefinition<M>]) -> Vec<(&'static str, &'static str)> {
-            metrics.iter().map(|it| (it.mbean, it.name)).collect()
+            metrics.iter().map(|metric| (metric.mbean, metric.name)).collect()
         }
         let all = [names(CONTROLLER_METRICS), names(NODE_METRICS), names(KAFKA_METRICS)].concat();
         let (own, kafka): (Vec<_>, Vec<_>) = all.into_iter().partition(|(kafka, _)| *kafka == "–");

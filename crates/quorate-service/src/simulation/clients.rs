@@ -116,9 +116,9 @@ impl<S: StateMachine> World<'_, S> {
             }
             ClientEvent::Attempt { operation } => self.send_operation(operation),
             ClientEvent::Timeout { operation, attempt } => {
-                let it = &self.operations[operation];
-                if it.outcome.is_none() && it.attempt_id == attempt {
-                    let text = it.to_string();
+                let pending = &self.operations[operation];
+                if pending.outcome.is_none() && pending.attempt_id == attempt {
+                    let text = pending.to_string();
                     self.note(|| format!("{text} has got no response and is retried"));
                     return self.send_operation(operation);
                 }

@@ -153,8 +153,12 @@ impl Settings {
         let mut settings = Settings::empty(Some(file.to_owned()));
         let assignments = properties::parse_properties(bytes)
             .map_err(|bad| SettingsError::new(format!("{}:{}: {bad}", file.display(), bad.line)))?;
-        for it in assignments {
-            settings.insert_entry(it.key, it.value, SettingOrigin::Line(it.line));
+        for assignment in assignments {
+            settings.insert_entry(
+                assignment.key,
+                assignment.value,
+                SettingOrigin::Line(assignment.line),
+            );
         }
 
         settings.insert_overrides(overrides)?;
@@ -409,7 +413,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str, overrides: &[&str]) -> Result<Settings, SettingsError> {
-        let overrides: Vec<String> = overrides.iter().map(|it| (*it).to_owned()).collect();
+        let overrides: Vec<String> = overrides.iter().map(|text| (*text).to_owned()).collect();
         Settings::parse(Path::new("server.properties"), text.as_bytes(), &overrides)
     }
 
@@ -455,7 +459,7 @@ mod tests {
             NodeSetting::new("metadata.log.dir", None, false, text),
             NodeSetting::new("broker.rack", Some("a"), true, None),
         ] {
-            let found = described.iter().filter(|it| **it == setting);
+            let found = described.iter().filter(|other| **other == setting);
             assert_eq!(found.count(), 1, "{setting:?}");
         }
     }

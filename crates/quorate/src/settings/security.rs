@@ -147,7 +147,12 @@ mod tests {
     fn listeners_are_plaintext_by_default() {
         let security = read("").unwrap();
         assert_eq!(security.listeners.len(), 2);
-        assert!(security.listeners.iter().all(|it| it.tls.is_none() && it.sasl.is_none()));
+        assert!(
+            security
+                .listeners
+                .iter()
+                .all(|listener| listener.tls.is_none() && listener.sasl.is_none())
+        );
         assert!(security.outgoing.tls().is_none() && security.outgoing.credentials().is_none());
     }
 
@@ -184,7 +189,7 @@ mod tests {
             ("client-only.pem", "usage serverAuth", "extendedKeyUsage="),
         ] {
             let error = read_with_key(file, "").unwrap_err().to_string();
-            assert!([file, problem, remedy].iter().all(|it| error.contains(it)), "{error}");
+            assert!([file, problem, remedy].iter().all(|part| error.contains(part)), "{error}");
         }
     }
 
@@ -197,7 +202,7 @@ mod tests {
         ] {
             let security = read_with_key(file, "").unwrap();
             let error = security.certificate_problems[0].to_string();
-            assert!([file, problem, remedy].iter().all(|it| error.contains(it)), "{error}");
+            assert!([file, problem, remedy].iter().all(|part| error.contains(part)), "{error}");
             assert_eq!(security.warnings, [error]);
         }
     }
@@ -218,7 +223,8 @@ mod tests {
                 "listener.name.a.ssl.client.auth={client_auth}\nssl.truststore.location={MORE_TLS_DIR}/{trusted}"
             );
             let problems = read_with_key(key, &settings).unwrap().certificate_problems;
-            let is_found = problems.iter().any(|it| it.to_string().contains("is not an authority"));
+            let is_found =
+                problems.iter().any(|problem| problem.to_string().contains("is not an authority"));
             assert_eq!(is_found, expected, "{trusted}: {problems:?}");
         }
     }
@@ -289,8 +295,8 @@ mod tests {
             ),
         ] {
             let security = read_with_jaas_file(file, more).unwrap();
-            let listeners = security.listeners.iter().flat_map(|it| &it.sasl);
-            let users = listeners.flat_map(|it| it.mechanisms[&Mechanism::Plain].users.keys());
+            let listeners = security.listeners.iter().flat_map(|listener| &listener.sasl);
+            let users = listeners.flat_map(|sasl| sasl.mechanisms[&Mechanism::Plain].users.keys());
             assert_eq!(Vec::from_iter(users), expected);
             assert_eq!(security.outgoing.credentials().unwrap().password, Secret::new("my-secret"));
         }

@@ -116,8 +116,8 @@ fn send_until<R: ApiRequest, T>(
     let config = ConnectionConfig::with_timeout(Duration::from_secs(70));
     let deadline = Instant::now() + Duration::from_secs(90);
     loop {
-        let response =
-            Connection::open(&format!("127.0.0.1:{port}"), &config).and_then(|it| it.send(request));
+        let response = Connection::open(&format!("127.0.0.1:{port}"), &config)
+            .and_then(|connection| connection.send(request));
         if let Some(value) = response.ok().and_then(&accept) {
             return Ok(value);
         }

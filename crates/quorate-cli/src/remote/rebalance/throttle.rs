@@ -457,7 +457,7 @@ mod tests {
             let first = with_own_entries(&before, &[(0, 7), (0, 4)]);
             let second = with_own_entries(&first, &[(1, 7)]);
             for (list, before) in second.iter().zip(&before) {
-                let has = |entry| entries(list).any(|it| it == entry);
+                let has = |entry| entries(list).any(|listed| listed == entry);
                 assert!(
                     entries(before).all(has) && (has("1:7") || has("*")) && !has("0:4"),
                     "{list}"

@@ -305,20 +305,21 @@ fn check_validity(
     in_use: &[LoadedCertificate],
     now: WallTime,
 ) -> Result<(), CertificateError> {
-    for it in new.iter().filter(|certificate| {
+    let new_keys = new.iter().filter(|certificate| {
         certificate.store == CertificateStore::Key && !in_use.contains(certificate)
-    }) {
-        if now > it.expires {
+    });
+    for certificate in new_keys {
+        if now > certificate.expires {
             return Err(CertificateError::new(format!(
                 "the certificate {} with serial {} has expired",
-                it.subject, it.serial
+                certificate.subject, certificate.serial
             )));
         }
-        if now < it.valid_from {
-            let seconds = (it.valid_from.0 - now.0) / 1000;
+        if now < certificate.valid_from {
+            let seconds = (certificate.valid_from.0 - now.0) / 1000;
             return Err(CertificateError::new(format!(
                 "the certificate {} with serial {} is not valid for another {seconds} s",
-                it.subject, it.serial
+                certificate.subject, certificate.serial
             )));
         }
     }
