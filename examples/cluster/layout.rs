@@ -160,7 +160,7 @@ impl Layout {
                 "{} holds a cluster on the ports {:?}, which cannot change; start it without \
                  --base-port, or choose another directory",
                 data_dir.display(),
-                Vec::from_iter(ports)
+                ports.collect::<Vec<_>>()
             );
         }
         Ok(layout)

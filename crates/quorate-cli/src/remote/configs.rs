@@ -120,10 +120,10 @@ impl Configs {
         configs.sort_by(|a, b| a.name.cmp(&b.name));
 
         if self.json {
-            let configs = configs.iter().map(|config| {
+            let configs: Vec<_> = configs.iter().map(|config| {
                 json!({ "name": config.name, "source": source_name(config.config_source), "value": config.value })
-            });
-            output::print_json(&Vec::from_iter(configs));
+            }).collect();
+            output::print_json(&configs);
             return Ok(());
         }
 

@@ -201,7 +201,7 @@ fn features_text(features: &[FeatureJson]) -> String {
 
 fn nodes_text(nodes: &[NodeJson]) -> String {
     let named = nodes.iter().take(MAX_NAMED_NODES).map(|node| node.name.as_str());
-    let named = Vec::from_iter(named).join(", ");
+    let named = named.collect::<Vec<_>>().join(", ");
     match nodes.len().saturating_sub(MAX_NAMED_NODES) {
         0 => named,
         others => format!("{named} and {others} more"),

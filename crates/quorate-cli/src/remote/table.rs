@@ -70,13 +70,15 @@ impl Table {
     fn print_entries(&self, image: &MetadataImage, name: &str) {
         let entries = image.tables().entries(name);
         if self.json {
-            let entries = entries.map(|(key, value)| TableEntryJson {
-                table: name,
-                topic: value.topic,
-                key: &key.key,
-                value: Some(&value.bytes),
-            });
-            return output::print_json(&Vec::from_iter(entries));
+            let entries: Vec<_> = entries
+                .map(|(key, value)| TableEntryJson {
+                    table: name,
+                    topic: value.topic,
+                    key: &key.key,
+                    value: Some(&value.bytes),
+                })
+                .collect();
+            return output::print_json(&entries);
         }
 
         let mut rows = vec![["Key", "Topic", "Value"].map(str::to_owned).to_vec()];

@@ -369,13 +369,16 @@ fn print_topic_outcomes(outcomes: &[TopicOutcome], as_json: bool) -> bool {
         }
     }
     if as_json {
-        let items = outcomes.iter().map(|outcome| OutcomeJson {
-            name: &outcome.name,
-            id: outcome.id.as_deref(),
-            outcome: outcome.result.as_ref().ok().copied(),
-            error: outcome.result.as_ref().err(),
-        });
-        output::print_json(&Vec::from_iter(items));
+        let items: Vec<_> = outcomes
+            .iter()
+            .map(|outcome| OutcomeJson {
+                name: &outcome.name,
+                id: outcome.id.as_deref(),
+                outcome: outcome.result.as_ref().ok().copied(),
+                error: outcome.result.as_ref().err(),
+            })
+            .collect();
+        output::print_json(&items);
     }
     outcomes.iter().all(|outcome| outcome.result.is_ok())
 }

@@ -359,7 +359,7 @@ impl<M: Manager> ManagerHarness<M> {
             (known.get(id) != Some(load)).then_some(entry)
         });
 
-        let mut loads = Vec::from_iter(due);
+        let mut loads: Vec<_> = due.collect();
         let shard_count = i32::try_from(loads.len()).unwrap_or(i32::MAX);
         loads.truncate(ShardLoads::MAX_LOADS);
         ShardLoads { shard_count, loads, ..Default::default() }

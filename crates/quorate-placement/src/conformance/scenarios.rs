@@ -353,7 +353,7 @@ impl PlacerSuite {
         let mut rng = Rng::new(seed);
         let combinations = self.label_combinations().len();
         let groups = scenarios.iter().flat_map(|scenario| scenario.groups(combinations, &mut rng));
-        let mut groups = Vec::from_iter(groups);
+        let mut groups: Vec<_> = groups.collect();
 
         // The uniform labelings show most faults, and a short run of proptest ends early.
         groups.sort_by_key(|group| group[0].has_mixed_labels());

@@ -316,9 +316,9 @@ impl<R: Replication> DataSimulation<R> {
             self.nodes.start_all()?;
         }
 
-        let partitions =
-            self.partitions.iter().filter_map(|id| self.image().topics().partition(*id));
-        let detail = format!("not within {RECOVERY_TIMEOUT:?}: {:?}", Vec::from_iter(partitions));
+        let partitions: Vec<_> =
+            self.partitions.iter().filter_map(|id| self.image().topics().partition(*id)).collect();
+        let detail = format!("not within {RECOVERY_TIMEOUT:?}: {partitions:?}");
         Err(InvariantViolation::new(invariant, detail))
     }
 

@@ -445,7 +445,7 @@ fn describe(entries: &[LogEntry]) -> String {
     let listed = entries.iter().take(4).map(|LogEntry { offset, end, epoch, data }| {
         format!("{offset}..{end} of epoch {epoch} with {} bytes", data.len())
     });
-    let listed = Vec::from_iter(listed).join(", ");
+    let listed = listed.collect::<Vec<_>>().join(", ");
     match entries.len() {
         0 => "nothing".to_owned(),
         1..=4 => listed,

@@ -137,7 +137,8 @@ impl List {
         for ListedBroker { address, id, labels, leads, mark, replicas, role, state, weight } in
             brokers
         {
-            let labels = labels.iter().map(|(name, value)| format!("{name}={value}"));
+            let labels: Vec<_> =
+                labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
             rows.push(vec![
                 id.to_string(),
                 role.to_owned(),
@@ -147,7 +148,7 @@ impl List {
                 replicas.to_string(),
                 leads.to_string(),
                 address.unwrap_or_else(|| "–".to_owned()),
-                Vec::from_iter(labels).join(" "),
+                labels.join(" "),
             ]);
         }
         output::print_text(format_table(&rows));

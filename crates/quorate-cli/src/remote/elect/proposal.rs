@@ -191,7 +191,7 @@ impl Choices {
         }
 
         // The rank compares only the ends, and would prefer a log that has lost its start.
-        let candidates = Vec::from_iter(available);
+        let candidates: Vec<_> = available.collect();
         let is_behind =
             |replica: &Replica| candidates.iter().any(|other| other.is_ahead_of(replica));
         let of_last_leader = partition

@@ -197,9 +197,12 @@ fn partition_name(partition: &ComparedPartition) -> String {
 }
 
 pub fn print_json(proposals: &[Proposal<'_>], offline: usize) {
-    let partitions = proposals.iter().map(|proposal| {
-        let partition = &proposal.partition.state;
-        let replicas = proposal.partition.replicas.iter().map(|replica| {
+    let partitions: Vec<_> =
+        proposals
+            .iter()
+            .map(|proposal| {
+                let partition = &proposal.partition.state;
+                let replicas: Vec<_> = proposal.partition.replicas.iter().map(|replica| {
             let log = replica.log.as_ref().ok();
             json!({
                 "broker": replica.id(),
@@ -212,25 +215,26 @@ pub fn print_json(proposals: &[Proposal<'_>], offline: usize) {
                 "loss": proposal.winner.and_then(|winner| describe_loss(winner, replica)),
                 "start": log.map(|log| log.start.0),
             })
-        });
+        }).collect();
 
-        let outcome = match proposal.outcome {
-            Outcome::NoWinner(_) => "noWinner",
-            Outcome::Unproven => "unproven",
-            Outcome::Accepted => "accepted",
-            Outcome::Elected => "elected",
-            Outcome::Refused(_) => "refused",
-        };
-        json!({
-            "error": reason(&proposal.outcome),
-            "outcome": outcome,
-            "partition": partition.index,
-            "replicas": Vec::from_iter(replicas),
-            "topic": partition.topic,
-            "winner": proposal.winner.map(Replica::id),
-        })
-    });
-    print_verdict_json(&json!({ "offline": offline, "partitions": Vec::from_iter(partitions) }));
+                let outcome = match proposal.outcome {
+                    Outcome::NoWinner(_) => "noWinner",
+                    Outcome::Unproven => "unproven",
+                    Outcome::Accepted => "accepted",
+                    Outcome::Elected => "elected",
+                    Outcome::Refused(_) => "refused",
+                };
+                json!({
+                    "error": reason(&proposal.outcome),
+                    "outcome": outcome,
+                    "partition": partition.index,
+                    "replicas": replicas,
+                    "topic": partition.topic,
+                    "winner": proposal.winner.map(Replica::id),
+                })
+            })
+            .collect();
+    print_verdict_json(&json!({ "offline": offline, "partitions": partitions }));
 }
 
 fn reason(outcome: &Outcome) -> Option<&str> {
