@@ -1,4 +1,4 @@
-//! Creating topics with the engine and Kafka's controller, on a log in memory that commits at once.
+//! The engine with Kafka's controller, on a log in memory that commits at once.
 #![allow(missing_docs, clippy::disallowed_methods)]
 
 use std::time::{Duration, Instant};
@@ -10,49 +10,65 @@ use quorate_benches::group;
 use quorate_controller::{ControllerCommand, ControllerConfig, QuorumController, RequestContext};
 use quorate_engine::{CommandId, Engine, EngineConfig, EngineOutput, MemoryLog, Priority};
 use quorate_metadata::Features;
+use quorate_metadata::authorizer::AuthorizerConfig;
+use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_placement::LabelPlacer;
-use quorate_protocol::extensions::{BrokerLabels, Extension};
+use quorate_protocol::extensions::{
+    BrokerLabels, Extension, ShardReport, ShardReports, WorkerRegistration,
+};
 use quorate_protocol::messages::broker_registration::{Feature, Listener};
+use quorate_protocol::messages::create_acls::AclCreation;
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
+use quorate_protocol::messages::delete_acls::DeleteAclsFilter;
 use quorate_protocol::messages::{
-    BrokerHeartbeatRequest, BrokerRegistrationRequest, CreateTopicsRequest, Request, Response,
+    BrokerHeartbeatRequest, BrokerRegistrationRequest, CreateAclsRequest, CreateTopicsRequest,
+    DeleteAclsRequest, Request, Response,
 };
 use quorate_protocol::records::VersionedRecord;
-use quorate_types::{ErrorCode, MonoTime, Rng, WallTime};
+use quorate_types::{ErrorCode, MonoTime, NodeId, Rng, WallTime};
 
 const CLUSTER_ID: &str = "benches";
-/// The time is constant, so no session expires.
-const NOW: MonoTime = MonoTime(3_600_000_000);
+const START: MonoTime = MonoTime(3_600_000_000);
 const WALL: WallTime = WallTime(1_700_000_000_000);
 
 /// An active controller with unfenced brokers.
 struct ActiveController {
     engine: Engine<QuorumController>,
     log: MemoryLog<VersionedRecord>,
+    /// The time stands still unless a benchmark advances it, so no session expires.
+    now: MonoTime,
     last_command: u64,
     topics: u64,
 }
 
 impl ActiveController {
-    fn with_brokers(count: i32) -> ActiveController {
-        let controller = QuorumController::new(CLUSTER_ID, ControllerConfig::default());
+    fn new(config: ControllerConfig) -> ActiveController {
+        let controller = QuorumController::new(CLUSTER_ID, config);
         let mut active = ActiveController {
             engine: Engine::new(controller, Rng::new(7), EngineConfig::default()),
             log: MemoryLog::new(),
+            now: START,
             last_command: 0,
             topics: 0,
         };
         let (epoch, start) = active.log.become_leader();
         active.engine.become_leader(epoch, start);
         active.process();
+        active
+    }
+
+    fn with_brokers(count: i32) -> ActiveController {
+        let mut active = ActiveController::new(ControllerConfig::default());
         for id in 0..count {
-            active.add_broker(id);
+            active.add_broker(registration(id));
         }
         active
     }
 
-    fn add_broker(&mut self, id: i32) {
-        let response = self.handle(registration(id).into());
+    /// Registers and unfences a broker. Returns a heartbeat of that broker.
+    fn add_broker(&mut self, registration: BrokerRegistrationRequest) -> BrokerHeartbeatRequest {
+        let id = registration.broker_id;
+        let response = self.handle(registration.into());
         let Some(Response::BrokerRegistration(response)) = response else {
             panic!("broker {id} was not registered: {response:?}");
         };
@@ -63,16 +79,17 @@ impl ActiveController {
             current_metadata_offset: self.log.end().0,
             ..Default::default()
         };
-        let response = self.handle(heartbeat.into());
+        let response = self.handle(heartbeat.clone().into());
         let Some(Response::BrokerHeartbeat(response)) = response else {
             panic!("the heartbeat of broker {id} got {response:?}");
         };
         assert!(!response.is_fenced, "broker {id} has caught up");
+        heartbeat
     }
 
     fn submit(&mut self, operation: Request) {
         self.last_command += 1;
-        let context = RequestContext::anonymous(4, NOW);
+        let context = RequestContext::anonymous(4, self.now);
         let command = ControllerCommand { context, request: operation };
         let id = CommandId(self.last_command);
         self.engine.submit(id, Priority::Admin, command, None);
@@ -84,13 +101,13 @@ impl ActiveController {
     }
 
     fn has_work(&self) -> bool {
-        self.engine.deadline().is_some_and(|due| due <= NOW)
+        self.engine.deadline().is_some_and(|due| due <= self.now)
     }
 
     /// Processes and commits one round. Returns its responses.
     fn process(&mut self) -> Vec<Response> {
         let mut responses = Vec::new();
-        self.engine.process(NOW, WALL, &mut self.log);
+        self.engine.process(self.now, WALL, &mut self.log);
         self.engine.update_high_watermark(self.log.end());
         while let Some(output) = self.engine.poll() {
             match output {
@@ -100,6 +117,17 @@ impl ActiveController {
             }
         }
         responses
+    }
+
+    /// Runs rounds until nothing is due. Returns the longest, for which Raft would have waited.
+    fn finish_work(&mut self) -> Duration {
+        let mut longest = Duration::ZERO;
+        while self.has_work() {
+            let began = Instant::now();
+            self.process();
+            longest = longest.max(began.elapsed());
+        }
+        longest
     }
 
     /// Requests to create one new topic each.
@@ -155,6 +183,16 @@ fn registration(id: i32) -> BrokerRegistrationRequest {
     request
 }
 
+fn worker_registration(id: i32) -> BrokerRegistrationRequest {
+    let mut request = registration(id);
+    request.features.push(Feature::new(Features::TABLES, Features::TABLES_LEVELS));
+    request.log_dirs.clear();
+
+    let worker = WorkerRegistration { has_lease: true, max_shards: -1, ..Default::default() };
+    worker.add_to(&mut request.unknown_tags);
+    request
+}
+
 fn bench_create_topics(criterion: &mut Criterion) {
     let mut group = group(criterion, "engine");
     for count in [1, 256] {
@@ -175,8 +213,8 @@ fn bench_create_topics(criterion: &mut Criterion) {
     }
 }
 
-/// The longest round of a large request to a cluster of 1,000 brokers. Raft waits that long.
-fn longest_round(topics: usize, num_partitions: i32, spread: &str) -> Duration {
+/// The longest round while a cluster of 1,000 brokers creates topics in one request.
+fn longest_round_of_create(topics: usize, num_partitions: i32, spread: &str) -> Duration {
     let mut active = ActiveController::with_brokers(1_000);
     let config = CreatableTopicConfig {
         name: LabelPlacer::SPREAD_CONFIG.into(),
@@ -195,17 +233,114 @@ fn longest_round(topics: usize, num_partitions: i32, spread: &str) -> Duration {
             .into(),
     );
 
-    let mut longest = Duration::ZERO;
-    while active.has_work() {
-        let began = Instant::now();
-        active.process();
-        longest = longest.max(began.elapsed());
-    }
+    let longest = active.finish_work();
     assert_eq!(active.engine.state().topics().len(), topics, "all topics were created");
     longest
 }
 
-fn bench_large_requests(criterion: &mut Criterion) {
+/// The longest round after all workers of 30,000 shards have fallen silent.
+fn longest_round_of_fencing(workers: i32) -> Duration {
+    const TOPICS: usize = 10;
+    const SHARDS_PER_TOPIC: i32 = 3_000;
+
+    let mut config = ControllerConfig::default();
+    config.shards_enable = true;
+    let mut active = ActiveController::new(config);
+    let heartbeats: Vec<_> =
+        (0..workers).map(|id| active.add_broker(worker_registration(id))).collect();
+
+    for index in 0..TOPICS {
+        let single_owner = CreatableTopicConfig {
+            name: SINGLE_OWNER_CONFIG.into(),
+            value: Some("true".into()),
+            ..Default::default()
+        };
+        let topic = CreatableTopic {
+            name: format!("topic-{index}"),
+            num_partitions: SHARDS_PER_TOPIC,
+            replication_factor: 1,
+            configs: vec![single_owner],
+            ..Default::default()
+        };
+        active.submit(CreateTopicsRequest { topics: vec![topic], ..Default::default() }.into());
+        active.finish_work();
+    }
+
+    for mut heartbeat in heartbeats {
+        let shards = active.engine.state().topics().leaders_on(NodeId(heartbeat.broker_id));
+        let opened = shards.map(|(id, shard)| ShardReport {
+            topic_id: id.topic.0,
+            index: id.index,
+            kind: ShardReport::OPENED,
+            epoch: shard.leader_epoch.0,
+            ..Default::default()
+        });
+        ShardReports { reports: opened.collect(), ..Default::default() }
+            .add_to(&mut heartbeat.unknown_tags);
+        active.submit(heartbeat.into());
+        active.finish_work();
+    }
+    assert_eq!(active.engine.state().topics().leaderless_count(), 0);
+
+    // In small steps, because a controller extends the sessions after a stall of its own.
+    let mut longest = Duration::ZERO;
+    while active.now < START + Duration::from_secs(20) {
+        active.now = active.now + Duration::from_millis(100);
+        longest = longest.max(active.finish_work());
+    }
+    let leaderless = active.engine.state().topics().leaderless_count();
+    assert_eq!(leaderless, TOPICS * SHARDS_PER_TOPIC as usize, "all workers were fenced");
+    longest
+}
+
+/// The longest round while one request deletes the ACLs of 500 principals, among 50,000 ACLs.
+fn longest_round_of_delete_acls() -> Duration {
+    // Kafka's codes.
+    const ANY: i8 = 1;
+    const TOPIC: i8 = 2;
+    const LITERAL: i8 = 3;
+    const READ: i8 = 3;
+    const ALLOW: i8 = 3;
+
+    let mut config = ControllerConfig::default();
+    let super_user = "User:ANONYMOUS".parse().expect("this is a principal");
+    config.authorizer = Some(AuthorizerConfig::new([super_user]));
+    let mut active = ActiveController::new(config);
+
+    for topic in 0..10 {
+        let creations = (0..5_000).map(|user| AclCreation {
+            resource_type: TOPIC,
+            resource_name: format!("topic-{topic}"),
+            resource_pattern_type: LITERAL,
+            principal: format!("User:{user}"),
+            host: "*".into(),
+            operation: READ,
+            permission_type: ALLOW,
+            ..Default::default()
+        });
+        active.submit(
+            CreateAclsRequest { creations: creations.collect(), ..Default::default() }.into(),
+        );
+        active.finish_work();
+    }
+
+    let filters = (0..500).map(|user| DeleteAclsFilter {
+        resource_type_filter: ANY,
+        resource_name_filter: None,
+        pattern_type_filter: ANY,
+        principal_filter: Some(format!("User:{user}")),
+        host_filter: None,
+        operation: ANY,
+        permission_type: ANY,
+        ..Default::default()
+    });
+    active.submit(DeleteAclsRequest { filters: filters.collect(), ..Default::default() }.into());
+    let longest = active.finish_work();
+    assert_eq!(active.engine.state().acls().len(), 45_000, "each principal had ten ACLs");
+    longest
+}
+
+fn bench_longest_rounds(criterion: &mut Criterion) {
     let mut group = group(criterion, "longest-round");
     group.sample_size(10).sampling_mode(SamplingMode::Flat);
 
@@ -217,11 +352,21 @@ fn bench_large_requests(criterion: &mut Criterion) {
     ] {
         group.bench_function(format!("{placer}-{topics}x{partitions}"), |bencher| {
             bencher.iter_custom(|runs| {
-                (0..runs).map(|_| longest_round(topics, partitions, spread)).sum()
+                (0..runs).map(|_| longest_round_of_create(topics, partitions, spread)).sum()
             });
         });
     }
+
+    for workers in [300, 999] {
+        group.bench_function(format!("fence-{workers}-workers"), |bencher| {
+            bencher.iter_custom(|runs| (0..runs).map(|_| longest_round_of_fencing(workers)).sum());
+        });
+    }
+
+    group.bench_function("delete-acls", |bencher| {
+        bencher.iter_custom(|runs| (0..runs).map(|_| longest_round_of_delete_acls()).sum());
+    });
 }
 
-criterion_group!(benches, bench_create_topics, bench_large_requests);
+criterion_group!(benches, bench_create_topics, bench_longest_rounds);
 criterion_main!(benches);
