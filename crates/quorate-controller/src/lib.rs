@@ -95,8 +95,8 @@
 //! The engine runs *commands*, which handle requests, and periodic *tasks*. Work that grows with
 //! the size of the cluster runs in steps: a command saves its progress and pauses
 //! ([`Proposal::pause`](quorate_engine::Proposal::pause)). The engine stores only one progress
-//! value per command, so a command can call only one method of a manager that may pause. The
-//! managers therefore have two kinds of methods:
+//! value per command, so a command can call at most one method that may pause. The managers
+//! therefore have two kinds of methods:
 //!
 //! - A method named `handle_…` is a **whole command**, and a method named `run_…` is a **whole
 //!   task**. Such a method may pause, and may allow its records to be split into several batches.
