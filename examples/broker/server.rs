@@ -113,15 +113,19 @@ async fn serve_connection(service: RecordService, mut connection: ClientConnecti
 
 fn entry_count(request: &Request) -> usize {
     match request {
-        Request::Produce(it) => {
-            it.topic_data.iter().map(|topic| 1 + topic.partition_data.len()).sum()
+        Request::Produce(request) => {
+            request.topic_data.iter().map(|topic| 1 + topic.partition_data.len()).sum()
         }
-        Request::Fetch(it) => it.topics.iter().map(|topic| 1 + topic.partitions.len()).sum(),
-        Request::ListOffsets(it) => it.topics.iter().map(|topic| 1 + topic.partitions.len()).sum(),
-        Request::OffsetForLeaderEpoch(it) => {
-            it.topics.iter().map(|topic| 1 + topic.partitions.len()).sum()
+        Request::Fetch(request) => {
+            request.topics.iter().map(|topic| 1 + topic.partitions.len()).sum()
         }
-        Request::FindCoordinator(it) => it.coordinator_keys.len(),
+        Request::ListOffsets(request) => {
+            request.topics.iter().map(|topic| 1 + topic.partitions.len()).sum()
+        }
+        Request::OffsetForLeaderEpoch(request) => {
+            request.topics.iter().map(|topic| 1 + topic.partitions.len()).sum()
+        }
+        Request::FindCoordinator(request) => request.coordinator_keys.len(),
         _ => 0,
     }
 }

@@ -45,22 +45,25 @@ impl Serialize for RecordBody {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             RecordBody::Metadata(VersionedRecord {
-                data: MetadataRecord::TableEntry(it), ..
+                data: MetadataRecord::TableEntry(entry),
+                ..
             }) => {
                 let entry = TableEntryJson {
-                    table: &it.table,
-                    topic: it.topic_id.non_zero().map(TopicId),
-                    key: &it.key,
-                    value: it.value.as_deref(),
+                    table: &entry.table,
+                    topic: entry.topic_id.non_zero().map(TopicId),
+                    key: &entry.key,
+                    value: entry.value.as_deref(),
                 };
                 entry.serialize(serializer)
             }
-            RecordBody::Metadata(it) => Versioned(&it.data, it.version).serialize(serializer),
-            RecordBody::LeaderChange(it) => Versioned(it, 0).serialize(serializer),
-            RecordBody::SnapshotHeader(it) => Versioned(it, 0).serialize(serializer),
-            RecordBody::SnapshotFooter(it) => Versioned(it, 0).serialize(serializer),
-            RecordBody::KRaftVersion(it) => Versioned(it, 0).serialize(serializer),
-            RecordBody::Voters(it) => Versioned(it, 0).serialize(serializer),
+            RecordBody::Metadata(record) => {
+                Versioned(&record.data, record.version).serialize(serializer)
+            }
+            RecordBody::LeaderChange(record) => Versioned(record, 0).serialize(serializer),
+            RecordBody::SnapshotHeader(record) => Versioned(record, 0).serialize(serializer),
+            RecordBody::SnapshotFooter(record) => Versioned(record, 0).serialize(serializer),
+            RecordBody::KRaftVersion(record) => Versioned(record, 0).serialize(serializer),
+            RecordBody::Voters(record) => Versioned(record, 0).serialize(serializer),
         }
     }
 }

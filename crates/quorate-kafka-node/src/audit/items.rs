@@ -190,18 +190,23 @@ pub(super) fn list_items(
 fn single_item(event: &AuditEvent, request: &Request, response: &Response) -> Option<Item> {
     let code = cluster_item(Some(response)).code;
     let (resource, details) = match (request, response) {
-        (Request::UnregisterBroker(it), _) => (format!("Broker:{}", it.broker_id), String::new()),
-        (Request::UnregisterController(it), _) => (controller(it.controller_id), String::new()),
-        (Request::AddRaftVoter(it), _) => {
-            let endpoints = it
+        (Request::UnregisterBroker(request), _) => {
+            (format!("Broker:{}", request.broker_id), String::new())
+        }
+        (Request::UnregisterController(request), _) => {
+            (controller(request.controller_id), String::new())
+        }
+        (Request::AddRaftVoter(request), _) => {
+            let endpoints = request
                 .listeners
                 .iter()
                 .map(|listener| format!("{}:{}", quote_name(&listener.host), listener.port));
-            let details = format!("directory {} at {}", it.voter_directory_id, join(endpoints));
-            (controller(it.voter_id), details)
+            let details =
+                format!("directory {} at {}", request.voter_directory_id, join(endpoints));
+            (controller(request.voter_id), details)
         }
-        (Request::RemoveRaftVoter(it), _) => {
-            (controller(it.voter_id), format!("directory {}", it.voter_directory_id))
+        (Request::RemoveRaftVoter(request), _) => {
+            (controller(request.voter_id), format!("directory {}", request.voter_directory_id))
         }
         (Request::TransferLeader(request), Response::TransferLeader(response)) => {
             // Without a target in the request, the leader chooses one.
@@ -217,16 +222,19 @@ fn single_item(event: &AuditEvent, request: &Request, response: &Response) -> Op
             };
             (token(Some(&response.token_id)), format!("owner {}", quote_name(&owner)))
         }
-        (Request::RenewDelegationToken(it), _) => {
-            (token(find_token_id(event, &it.hmac, code)), format!("by {} ms", it.renew_period_ms))
-        }
-        (Request::ExpireDelegationToken(it), _) => {
-            let details = format!("in {} ms", it.expiry_time_period_ms.max(0));
-            (token(find_token_id(event, &it.hmac, code)), details)
+        (Request::RenewDelegationToken(request), _) => (
+            token(find_token_id(event, &request.hmac, code)),
+            format!("by {} ms", request.renew_period_ms),
+        ),
+        (Request::ExpireDelegationToken(request), _) => {
+            let details = format!("in {} ms", request.expiry_time_period_ms.max(0));
+            (token(find_token_id(event, &request.hmac, code)), details)
         }
 
         // Only the manager knows which parts of the payload are secret.
-        (Request::CallManager(it), _) => ("Manager".into(), format!("{} bytes", it.payload.len())),
+        (Request::CallManager(request), _) => {
+            ("Manager".into(), format!("{} bytes", request.payload.len()))
+        }
         _ => return None,
     };
     Some(Item::new(resource, cut(&details, MAX_LINE_BYTES), code))
@@ -320,8 +328,10 @@ fn created_topics(
 fn deleted_topics(filter: &ItemFilter<'_>, response: &DeleteTopicsResponse) -> Vec<Item> {
     let event = filter.event;
     let item = |result: &delete_topics::DeletableTopicResult| {
-        let known =
-            event.metadata.as_ref().and_then(|all| all.topics().by_id(TopicId(result.topic_id)));
+        let known = event
+            .metadata
+            .as_ref()
+            .and_then(|image| image.topics().by_id(TopicId(result.topic_id)));
         let resource = match (&result.name, known) {
             (Some(name), _) => topic(name),
             (None, Some(known)) => topic(known.name()),

@@ -307,8 +307,10 @@ impl AuditEvent {
     /// Whether the response confirms a change to the configuration of a resource of this kind.
     fn has_altered(&self, kind: ConfigKind) -> bool {
         let results = match &self.outcome {
-            RequestOutcome::Responded(Response::AlterConfigs(it)) => &it.responses,
-            RequestOutcome::Responded(Response::IncrementalAlterConfigs(it)) => &it.responses,
+            RequestOutcome::Responded(Response::AlterConfigs(response)) => &response.responses,
+            RequestOutcome::Responded(Response::IncrementalAlterConfigs(response)) => {
+                &response.responses
+            }
             _ => return false,
         };
         results.iter().any(|result| {

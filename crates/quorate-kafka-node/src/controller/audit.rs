@@ -165,8 +165,12 @@ impl PendingAudits {
         };
 
         let (error, message) = match &response {
-            Response::AddRaftVoter(it) => (it.error_code, it.error_message.clone()),
-            Response::RemoveRaftVoter(it) => (it.error_code, it.error_message.clone()),
+            Response::AddRaftVoter(response) => {
+                (response.error_code, response.error_message.clone())
+            }
+            Response::RemoveRaftVoter(response) => {
+                (response.error_code, response.error_message.clone())
+            }
             _ => return report(event, RequestOutcome::Responded(response), events),
         };
         if error.is_none() && is_acknowledged_early {

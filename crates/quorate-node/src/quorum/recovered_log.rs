@@ -468,14 +468,14 @@ fn old_controller_warning(id: NodeId, end: OffsetAndEpoch, point: &RecoveryPoint
 /// The tagged fields of a response with an error, if an old controller can get it first.
 fn tags_of_error(response: &mut Response) -> Option<&mut UnknownTags> {
     let (has_error, tags) = match response {
-        Response::Fetch(it) => {
-            let mut partitions = it.responses.iter().flat_map(|topic| &topic.partitions);
+        Response::Fetch(body) => {
+            let mut partitions = body.responses.iter().flat_map(|topic| &topic.partitions);
             let has_error = partitions.any(|partition| !partition.error_code.is_none());
-            (has_error || it.error_code == REFUSAL, &mut it.unknown_tags)
+            (has_error || body.error_code == REFUSAL, &mut body.unknown_tags)
         }
-        Response::Vote(it) => (it.error_code == REFUSAL, &mut it.unknown_tags),
-        Response::BeginQuorumEpoch(it) => (it.error_code == REFUSAL, &mut it.unknown_tags),
-        Response::EndQuorumEpoch(it) => (it.error_code == REFUSAL, &mut it.unknown_tags),
+        Response::Vote(body) => (body.error_code == REFUSAL, &mut body.unknown_tags),
+        Response::BeginQuorumEpoch(body) => (body.error_code == REFUSAL, &mut body.unknown_tags),
+        Response::EndQuorumEpoch(body) => (body.error_code == REFUSAL, &mut body.unknown_tags),
         _ => return None,
     };
     has_error.then_some(tags)

@@ -88,8 +88,8 @@ pub(super) fn find_defect(
     is_host_rejected: bool,
 ) -> Option<TlsError> {
     let leaf = parse_leaf(chain)?;
-    let problem = if matches!(leaf.get_extension::<BasicConstraints>(), Ok(Some((_, it))) if it.ca)
-    {
+    let extension = leaf.get_extension::<BasicConstraints>();
+    let problem = if matches!(extension, Ok(Some((_, constraints))) if constraints.ca) {
         AUTHORITY
     } else if client_auth != ClientAuth::None && lacks_usage(&leaf, ID_KP_CLIENT_AUTH) {
         NO_CLIENT_USAGE

@@ -104,5 +104,6 @@ pub(super) fn is_leaf(certificate: &CertificateDer<'_>) -> bool {
     if fields.version() != Version::V3 {
         return fields.issuer() != fields.subject();
     }
-    !matches!(fields.get_extension::<BasicConstraints>(), Ok(Some((_, it))) if it.ca)
+    let extension = fields.get_extension::<BasicConstraints>();
+    !matches!(extension, Ok(Some((_, constraints))) if constraints.ca)
 }

@@ -219,7 +219,11 @@ impl WorkerContext {
                     let (sender, response) = oneshot::channel();
                     self.shared.lock().requests.push((request.clone(), sender));
                     match response.await {
-                        Ok(Response::CallManager(it)) if !is_transient(it.error_code) => return it,
+                        Ok(Response::CallManager(response))
+                            if !is_transient(response.error_code) =>
+                        {
+                            return response;
+                        }
                         _ => sleep(MANAGER_CALL_BACKOFF).await,
                     }
                 }
