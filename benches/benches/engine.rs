@@ -8,7 +8,9 @@ use criterion::{
 };
 use quorate_benches::group;
 use quorate_controller::{ControllerCommand, ControllerConfig, QuorumController, RequestContext};
-use quorate_engine::{CommandId, Engine, EngineConfig, EngineOutput, MemoryLog, Priority};
+use quorate_engine::{
+    BackgroundJob, CommandId, Engine, EngineConfig, EngineOutput, MemoryLog, Priority,
+};
 use quorate_metadata::Features;
 use quorate_metadata::authorizer::AuthorizerConfig;
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
@@ -37,6 +39,8 @@ struct ActiveController {
     log: MemoryLog<VersionedRecord>,
     /// The time stands still unless a benchmark advances it, so no session expires.
     now: MonoTime,
+    /// Work that a driver runs on another thread, and that is therefore no part of a round.
+    jobs: Vec<BackgroundJob>,
     last_command: u64,
     topics: u64,
 }
@@ -48,6 +52,7 @@ impl ActiveController {
             engine: Engine::new(controller, Rng::new(7), EngineConfig::default()),
             log: MemoryLog::new(),
             now: START,
+            jobs: Vec::new(),
             last_command: 0,
             topics: 0,
         };
@@ -65,9 +70,10 @@ impl ActiveController {
         active
     }
 
-    /// Registers and unfences a broker. Returns a heartbeat of that broker.
+    /// Registers and unfences a broker. Returns a heartbeat of that broker, without shard reports.
     fn add_broker(&mut self, registration: BrokerRegistrationRequest) -> BrokerHeartbeatRequest {
         let id = registration.broker_id;
+        let is_worker = WorkerRegistration::find_in(&registration.unknown_tags).is_some();
         let response = self.handle(registration.into());
         let Some(Response::BrokerRegistration(response)) = response else {
             panic!("broker {id} was not registered: {response:?}");
@@ -79,11 +85,17 @@ impl ActiveController {
             current_metadata_offset: self.log.end().0,
             ..Default::default()
         };
-        let response = self.handle(heartbeat.clone().into());
+
+        // The controller rejects a worker's heartbeat that has no list of shard reports.
+        let mut first_heartbeat = heartbeat.clone();
+        if is_worker {
+            ShardReports::default().add_to(&mut first_heartbeat.unknown_tags);
+        }
+        let response = self.handle(first_heartbeat.into());
         let Some(Response::BrokerHeartbeat(response)) = response else {
             panic!("the heartbeat of broker {id} got {response:?}");
         };
-        assert!(!response.is_fenced, "broker {id} has caught up");
+        assert!(!response.is_fenced, "broker {id} was not unfenced: {response:?}");
         heartbeat
     }
 
@@ -112,6 +124,7 @@ impl ActiveController {
         while let Some(output) = self.engine.poll() {
             match output {
                 EngineOutput::Response { result, .. } => responses.extend(result),
+                EngineOutput::Job(job) => self.jobs.push(job),
                 EngineOutput::Error(error) => panic!("{error}"),
                 _ => {}
             }
@@ -126,6 +139,10 @@ impl ActiveController {
             let began = Instant::now();
             self.process();
             longest = longest.max(began.elapsed());
+
+            for job in self.jobs.drain(..) {
+                job.run();
+            }
         }
         longest
     }
