@@ -71,6 +71,9 @@ struct ReportingBroker {
     /// Assumed until the first heartbeat.
     can_report: bool,
     is_stopped: bool,
+    /// Whether its last heartbeat has asked to stay fenced, as a starting broker's does. Assumed
+    /// until the first heartbeat.
+    is_staying_fenced: bool,
     /// Whether its last heartbeat has asked to be unfenced.
     is_unfencing: bool,
     first_contact: MonoTime,
@@ -131,6 +134,7 @@ impl ReportedLogs {
         let broker_epoch = BrokerEpoch(request.broker_epoch);
         let sender = self.record_contact(now, broker, broker_epoch);
         sender.is_stopped = request.want_shut_down;
+        sender.is_staying_fenced = is_fenced && request.want_fence;
         sender.is_unfencing = is_fenced && !request.want_fence;
 
         // After a failover, elections may have waited for this broker's reports in vain.
@@ -200,10 +204,12 @@ impl ReportedLogs {
                 );
             }
 
+            // A stock broker sends no heartbeats while it loads its logs, so its session can expire
+            // before it was ever unfenced. That broker has not stopped, and may hold the only copy.
             MetadataRecord::BrokerRegistrationChange(record) if record.fenced > 0 => {
                 self.brokers
                     .entry(NodeId(record.broker_id))
-                    .and_modify(|broker| broker.is_stopped = true);
+                    .and_modify(|broker| broker.is_stopped |= !broker.is_staying_fenced);
             }
 
             // This broker may still run and register again, so only long silence removes an entry.
@@ -225,6 +231,7 @@ impl ReportedLogs {
             epoch,
             can_report: true,
             is_stopped: false,
+            is_staying_fenced: true,
             is_unfencing: false,
             first_contact: now,
             last_contact: now,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_controller::__private::explain_missing_leader;
+use quorate_controller::heartbeat::FenceReason;
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_metadata::{Features, PartitionId};
 use quorate_protocol::extensions::{EpochEndData, Extension, LogReport, LogReports};
@@ -957,6 +958,43 @@ fn the_reports_of_an_earlier_outage_do_not_prevent_the_timeout() {
 #[test]
 fn a_broker_that_loads_its_logs_is_awaited_until_its_fetches_end() {
     assert_new_disk_waits_during(Outage::run_while_loading);
+}
+
+/// A stock broker sends heartbeats until it has caught up with the metadata, and none while it loads
+/// its logs. So the session that those heartbeats have begun expires.
+#[test]
+fn a_broker_that_loads_its_logs_is_still_awaited_after_its_session_has_expired() {
+    for has_failover in [false, true] {
+        for winner in [Some(2), Some(1), None] {
+            let mut outage = Outage::new();
+            outage.cluster.set_topic_config("t", "unclean.leader.election.enable", "true");
+            outage.register(2, &[broker_directory(2)]);
+            outage.run_while_starting(2, 2);
+            outage.start_with_new_disk(1, Stock);
+
+            outage.run_while_loading(2, 30);
+            let session = outage.cluster.node.soft_state().managers.sessions.get(NodeId(2));
+            assert_eq!(session.unwrap().fence_reason, Some(FenceReason::SessionExpired));
+            if has_failover {
+                outage.cluster.node.fail_over();
+                outage.run_while_loading(2, 30);
+            }
+            assert_eq!(outage.force(), None);
+
+            match winner {
+                Some(2) => outage.send_heartbeat(2, Stock),
+                // The operator gives up broker 2.
+                Some(_) => assert_eq!(outage.elect(&outage.election_of(1)), ErrorCode::None),
+                // Broker 2 freezes, and is awaited for one session.
+                None => {
+                    outage.run(7);
+                    assert_eq!(outage.leader(), None);
+                    outage.run(4);
+                }
+            }
+            assert_eq!(outage.leader(), winner.or(Some(1)));
+        }
+    }
 }
 
 #[test]
