@@ -10,6 +10,7 @@ from harness import procs
 from harness.certs import Authority
 from harness.clusters import StockBroker
 from harness.controllers import Controller, StandaloneController, in_parallel
+from harness.metadata_log import MetadataLog
 from harness.procs import free_ports, wait_until
 from harness.steps import Skipped, check, step
 from harness.stock import write_properties
@@ -134,9 +135,18 @@ class LostDisksSuite:
         content = checkpoint.read_bytes()
         checkpoint.unlink()
         os.mkfifo(checkpoint)
+        metadata = MetadataLog(self.quorum.node.metadata_dir, self.admin.schemas)
+        metadata.read()
         self.brokers[COMPLETE].server.start().wait_for("Successfully registered", 90)
-
         self.start_brokers(LEADER)
+
+        # The broker was never unfenced, so a record that fences it proves that its heartbeats have ended.
+        def has_lost_session():
+            changes = (fields for name, _, fields in metadata.read() if name == "BrokerRegistrationChangeRecord")
+            return any(change["brokerId"] == COMPLETE and change.get("fenced") == 1 for change in changes)
+
+        wait_until(has_lost_session, SESSION_SECONDS + 10, "end of the loading broker's session")
+        metadata.close()
         time.sleep(SESSION_SECONDS + 3)
         self.quorum.node.server.kill()
         self.quorum.start()
@@ -150,6 +160,40 @@ class LostDisksSuite:
         self.brokers[COMPLETE].wait_until_started()
         self.start_brokers(BEHIND)
         return self.check_logs("slow", RECORDS)
+
+    @step("the only copy has no epoch cache, and no listed option elects the new disk", needs=["start"])
+    def unread_copy(self):
+        self.skip_with_kafkas_controller()
+        self.lose_disk("unread", 1)
+        (self.log_dir("unread", COMPLETE) / "unread-0" / "leader-epoch-checkpoint").unlink()
+        self.start_brokers(LEADER, COMPLETE)
+        self.wait_for_advice()
+
+        out = self.quorate(1, "topics elect --execute", "As a last resort")
+        options = re.findall(r"^    (unread --partition 0 .*)$", out, re.MULTILINE)
+        check(options == [f"unread --partition 0 --winner {COMPLETE}"], out)
+        self.quorate(0, f"topics elect {options[0]} --execute")
+        self.start_brokers(BEHIND)
+        self.admin.wait_for("unread", lambda state: state.isr == REPLICAS, "full ISR")
+        self.admin.elect("unread", REPLICAS)
+        return self.check_logs("unread", RECORDS)
+
+    @step("one broker stays down, and one printed command settles all partitions", needs=["start"])
+    def many_partitions(self):
+        self.skip_with_kafkas_controller()
+        assignment = ",".join([":".join(map(str, REPLICAS))] * 100)
+        self.tool("kafka-topics", "--create", "--topic", "others", "--replica-assignment", assignment)
+        self.lose_disk("many", 1)
+        self.start_brokers(LEADER, COMPLETE)
+        wait_until(lambda: "settles all" in self.run_quorate("topics elect")[1], 30, "advice of topics elect")
+
+        out = self.quorate(1, "topics elect", f"--give-up {BEHIND} --execute")
+        code, elected = procs.run([str(self.context.quorate), *shlex.split(out.splitlines()[-1])[1:]], seconds=90)
+        check(code == 0, elected)
+
+        self.start_brokers(BEHIND)
+        self.admin.delete("others")
+        return f"{len(out.splitlines())} lines; {self.check_logs('many', RECORDS)}"
 
     @step("only the newest segment is rescued onto the new disk", needs=["start"])
     def rescued_segment(self):
@@ -191,7 +235,8 @@ class LostDisksSuite:
         self.quorate(1, elect, "CLUSTER_AUTHORIZATION_FAILED", self.secure_address)
         self.quorate(0, "acls add --principal User:operator --operation Alter --cluster")
         self.quorate(0, "acls add --principal User:reader --operation Read --topic diverged")
-        self.quorate(1, f"{elect} --accept-loss", "TOPIC_AUTHORIZATION_FAILED", self.secure_address)
+        out = self.quorate(1, f"{elect} --accept-loss", "TOPIC_AUTHORIZATION_FAILED", self.secure_address)
+        check(f"elects broker {COMPLETE}" in out and f"elects broker {LEADER}" not in out, out)
 
         self.quorum.node.server.kill()
         self.quorum.start()
@@ -235,10 +280,14 @@ class LostDisksSuite:
     def tool(self, name, *args, through=COMPLETE, **kwargs):
         return self.context.kafka.tool(name, "--bootstrap-server", self.brokers[through].address, *args, **kwargs)
 
-    def quorate(self, expected_code, command, expected_text="", address=None):
+    def run_quorate(self, command, address=None):
         servers = ["--bootstrap-controller", address or self.quorum.bootstrap_controllers]
-        code, out = procs.run([str(self.context.quorate), *command.split(), *servers], seconds=90)
+        return procs.run([str(self.context.quorate), *command.split(), *servers], seconds=90)
+
+    def quorate(self, expected_code, command, expected_text="", address=None):
+        code, out = self.run_quorate(command, address)
         check(code == expected_code and expected_text in out, f"{command} ended with {code}: {out}")
+        return out
 
     def login(self, user):
         entries = {

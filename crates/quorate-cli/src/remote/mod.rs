@@ -101,6 +101,11 @@ impl From<ClientError> for RemoteError {
     }
 }
 
+/// Quotes one argument of a command for a shell.
+fn shell_quote(word: &str) -> String {
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
 impl ClientArgs {
     /// Whether requests are sent to controllers instead of brokers.
     pub fn uses_controllers(&self) -> bool {
@@ -109,11 +114,10 @@ impl ClientArgs {
 
     /// The arguments with which another command connects to the same servers, for a shell.
     pub fn shell_arguments(&self) -> String {
-        let quote = |word: &str| format!("'{}'", word.replace('\'', r"'\''"));
         let kind = if self.uses_controllers() { "controller" } else { "server" };
-        let mut arguments = format!("--bootstrap-{kind} {}", quote(&self.servers()));
+        let mut arguments = format!("--bootstrap-{kind} {}", shell_quote(&self.servers()));
         if let Some(file) = &self.command_config {
-            arguments += &format!(" --command-config {}", quote(&file.to_string_lossy()));
+            arguments += &format!(" --command-config {}", shell_quote(&file.to_string_lossy()));
         }
         arguments
     }

@@ -27,7 +27,7 @@ use quorate::types::ErrorCode;
 
 use self::proposal::{Choices, ComparedPartition, Outcome, Proposal};
 use super::controller_args::ControllerArgs;
-use super::{ClientArgs, check_error, connection_config, error_text};
+use super::{ClientArgs, check_error, connection_config, error_text, shell_quote};
 use crate::output;
 
 const ELECTIONS_PER_REQUEST: usize = 1_000;
@@ -111,10 +111,34 @@ impl Elect {
             report::print_json(&proposals, offline);
         } else {
             report::print_refusals(&proposals);
-            let lines = report::summary_lines(&proposals, offline, &self.choices);
+            let command_with = |choices: &Choices| self.command_with(choices, &proposals, &client);
+            let lines = report::summary_lines(&proposals, offline, &self.choices, command_with);
             lines.iter().for_each(output::print_progress);
         }
         Ok(offline == 0)
+    }
+
+    /// The command line that holds the elections of these partitions with other choices.
+    fn command_with(
+        &self,
+        choices: &Choices,
+        proposals: &[Proposal<'_>],
+        client: &ClientArgs,
+    ) -> String {
+        // `--winner` needs a topic, and is only offered if all partitions have the same one.
+        let of_winner =
+            choices.winner.and(proposals.first()).map(|first| &first.partition.state.topic);
+        let mut words = vec!["quorate topics elect".to_owned()];
+        words.extend(self.topic.as_ref().or(of_winner).map(|topic| shell_quote(topic)));
+        words.push(format!("{choices} --execute {}", client.shell_arguments()));
+
+        if let Some(listener) = &self.broker_listener {
+            words.push(format!("--broker-listener {}", shell_quote(listener)));
+        }
+        if let Some(file) = &self.broker_config {
+            words.push(format!("--broker-config {}", shell_quote(&file.to_string_lossy())));
+        }
+        words.join(" ")
     }
 
     /// Describes the partitions once the running brokers have reported, or have stopped making

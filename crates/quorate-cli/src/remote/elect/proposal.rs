@@ -8,9 +8,12 @@
 //!    because the broker may have returned, or may have the best log of another partition.
 //! 4. **`--accept-loss` covers only the logs that were read.** The operator has seen what those
 //!    lose. Wrong credentials, a timeout or a slow start must not elect an empty log.
+//! 5. **No empty replica is offered while a running replica is unread.** The unread log may be the
+//!    only copy, and a tired operator takes the first option.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::fmt;
 
 use clap::Args;
 use quorate::protocol::messages::describe_offline_partitions::{
@@ -22,7 +25,7 @@ use quorate_controller::__private::LogEpochs;
 use crate::remote::rebalance::join_ids;
 
 /// The losses that the operator accepts.
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Default, PartialEq, Eq, Args)]
 pub struct Choices {
     /// Accept the loss of whatever only these brokers hold. Unregistered brokers are always given
     /// up.
@@ -34,7 +37,7 @@ pub struct Choices {
     accept_loss: bool,
     /// Elect the replica on this broker, whatever its log lacks.
     #[arg(long, value_name = "ID", requires = "topic", conflicts_with_all = ["give_up", "accept_loss"], value_parser = clap::value_parser!(i32).range(0..))]
-    winner: Option<i32>,
+    pub(super) winner: Option<i32>,
 }
 
 /// An offline partition with the logs of its replicas.
@@ -86,11 +89,22 @@ impl ComparedPartition {
         });
         ComparedPartition { state, replicas: replicas.collect() }
     }
+
+    /// Whether the command may advise the election of `replica` (rule 5).
+    pub fn may_offer(&self, replica: &Replica) -> bool {
+        let is_empty = replica.state.is_presumed_empty
+            || replica.log.as_ref().is_ok_and(|log| !has_records(log));
+        !is_empty || !self.replicas.iter().any(Replica::is_running_and_unread)
+    }
 }
 
 impl Replica {
     pub fn id(&self) -> i32 {
         self.state.broker_id
+    }
+
+    fn is_running_and_unread(&self) -> bool {
+        (self.state.is_starting || self.state.can_lead) && self.log.is_err()
     }
 
     /// Whether the election of this replica is proven to erase nothing on `other`.
@@ -126,6 +140,24 @@ pub fn has_records(log: &LogEpochs) -> bool {
     log.start < log.end()
 }
 
+impl Proposal<'_> {
+    pub fn needs_decision(&self) -> bool {
+        matches!(self.outcome, Outcome::Unproven | Outcome::NoWinner(_))
+    }
+}
+
+/// The options as they are written on the command line.
+impl fmt::Display for Choices {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let options = [
+            (!self.give_up.is_empty()).then(|| format!("--give-up {}", join_ids(&self.give_up))),
+            self.accept_loss.then(|| "--accept-loss".to_owned()),
+            self.winner.map(|id| format!("--winner {id}")),
+        ];
+        f.write_str(&options.into_iter().flatten().collect::<Vec<_>>().join(" "))
+    }
+}
+
 impl Choices {
     pub fn propose<'a>(&self, partition: &'a ComparedPartition) -> Proposal<'a> {
         let winner = match self.choose_winner(partition) {
@@ -144,35 +176,61 @@ impl Choices {
     }
 
     /// The ways to settle a partition, each with its options and the replica that they elect.
-    pub fn alternatives<'a>(&self, partition: &'a ComparedPartition) -> Vec<(String, &'a Replica)> {
+    pub fn alternatives<'a>(
+        &self,
+        partition: &'a ComparedPartition,
+    ) -> Vec<(Choices, &'a Replica)> {
         let mut alternatives = Vec::new();
 
         // The best of the logs that were read, with the fewest options that accept it.
         let unread = self.kept_replicas(partition).filter(|replica| replica.log.is_err());
-        let give_up: Vec<i32> =
+        let mut give_up: Vec<i32> =
             self.give_up.iter().copied().chain(unread.map(Replica::id)).collect();
-        let proposal =
-            Choices { give_up: give_up.clone(), ..Choices::default() }.propose(partition);
-        if let Some(best) = proposal.winner {
-            let mut options = Vec::new();
-            if !give_up.is_empty() {
-                options.push(format!("--give-up {}", join_ids(&give_up)));
-            }
-            if proposal.outcome == Outcome::Unproven {
-                options.push("--accept-loss".to_owned());
-            }
-            alternatives.push((options.join(" "), best));
+        give_up.sort_unstable();
+
+        let mut choices = Choices { give_up, ..Choices::default() };
+        let Proposal { winner: best, outcome, .. } = choices.propose(partition);
+        let best = best.filter(|best| partition.may_offer(best));
+        if let Some(best) = best {
+            choices.accept_loss = outcome == Outcome::Unproven;
+            alternatives.push((choices, best));
         }
 
         // Another replica is worth naming only if it may have something that better logs lack.
-        let available = || partition.replicas.iter().filter(|replica| replica.state.can_lead);
-        for replica in available() {
-            let is_outdone = available().any(|other| other.is_ahead_of(replica));
-            if !is_outdone && !proposal.winner.is_some_and(|best| best.contains(replica)) {
-                alternatives.push((format!("--winner {}", replica.id()), replica));
+        let replicas = partition.replicas.iter();
+        let offered =
+            replicas.filter(|replica| replica.state.can_lead && partition.may_offer(replica));
+        for replica in offered.clone() {
+            let is_outdone = offered.clone().any(|other| other.is_ahead_of(replica));
+            if !is_outdone && !best.is_some_and(|best| best.contains(replica)) {
+                let choices = Choices { winner: Some(replica.id()), ..Choices::default() };
+                alternatives.push((choices, replica));
             }
         }
         alternatives
+    }
+
+    /// The first alternative of the undecided partitions, if it is the same for all of them.
+    ///
+    /// Different alternatives are not combined, because an option that one partition needs would
+    /// accept losses in the other partitions too.
+    pub fn common_alternative(&self, proposals: &[Proposal<'_>]) -> Option<Choices> {
+        let undecided = proposals.iter().filter(|proposal| proposal.needs_decision());
+        let mut all = undecided.map(|proposal| self.alternatives(proposal.partition));
+        let (common, _) = all.clone().next()?.into_iter().next()?;
+
+        // A named winner must be the only choice. The option needs a topic, and would also override
+        // the winners that are accepted but not elected yet.
+        let topic = &proposals[0].partition.state.topic;
+        let can_name_winner = proposals.iter().all(|proposal| {
+            proposal.partition.state.topic == *topic
+                && (proposal.needs_decision() || proposal.outcome == Outcome::Elected)
+        });
+        let is_common = all.all(|alternatives| {
+            alternatives.first().is_some_and(|(first, _)| *first == common)
+                && (common.winner.is_none() || (can_name_winner && alternatives.len() == 1))
+        });
+        is_common.then_some(common)
     }
 
     fn choose_winner<'a>(&self, partition: &'a ComparedPartition) -> Result<&'a Replica, String> {
@@ -183,10 +241,8 @@ impl Choices {
         }
 
         // The log of a running broker is likely to arrive, so no other log is even proposed.
-        let is_unread = |replica: &&Replica| {
-            (replica.state.is_starting || replica.state.can_lead) && replica.log.is_err()
-        };
-        if let Some(unread) = self.kept_replicas(partition).find(is_unread) {
+        let mut kept = self.kept_replicas(partition);
+        if let Some(unread) = kept.find(|replica| replica.is_running_and_unread()) {
             return Err(format!("broker {} may run, but its log is not available", unread.id()));
         }
 
@@ -231,7 +287,7 @@ impl Choices {
 pub(super) mod tests {
     use quorate::types::LeaderEpoch;
 
-    use self::State::{Down, Log, Rescued, Sick, Starting, Unread, Unregistered};
+    use self::State::{Down, Log, Rescued, Sick, Starting, Unread, UnreadNewDisk, Unregistered};
     use super::*;
 
     #[derive(Debug, Clone, Copy)]
@@ -243,6 +299,7 @@ pub(super) mod tests {
         /// The same on a broker that wants the fence.
         Sick(i64, &'a [(i32, i64)]),
         Unread,
+        UnreadNewDisk,
         Down,
         Starting,
         Unregistered,
@@ -260,8 +317,8 @@ pub(super) mod tests {
                 broker_id,
                 broker_epoch: if matches!(state, Unregistered) { -1 } else { 7 },
                 is_starting: matches!(state, Starting | Sick(..)),
-                is_presumed_empty: matches!(state, Rescued(..)),
-                can_lead: matches!(state, Log(..) | Rescued(..) | Unread),
+                is_presumed_empty: matches!(state, Rescued(..) | UnreadNewDisk),
+                can_lead: matches!(state, Log(..) | Rescued(..) | Unread | UnreadNewDisk),
                 ..Default::default()
             },
             log: match state {
@@ -334,15 +391,24 @@ pub(super) mod tests {
         for (states, expected) in [
             ([EMPTY, LONG, NEWER], &["--accept-loss", "--winner 2"][..]),
             ([Down, LONG, NEWER], &["--give-up 1 --accept-loss", "--winner 2"]),
-            ([EMPTY, Unread, Down], &["--give-up 2,3", "--winner 2"]),
+            // While a running replica is unread, it may be the only copy.
+            ([EMPTY, Unread, Down], &["--winner 2"]),
+            ([Rescued(0, &[]), Unread, Down], &["--winner 2"]),
+            ([Rescued(15, &[(0, 30)]), Starting, Down], &[]),
+            ([UnreadNewDisk, Unread, Unread], &["--winner 2", "--winner 3"]),
+            ([UnreadNewDisk, Down, Down], &[]),
+            ([EMPTY, Starting, SHORT], &["--give-up 2"]),
+            ([Rescued(0, &[]), Down, Down], &["--give-up 2,3"]),
             ([Rescued(15, &[(0, 30)]), SHORT, LONG], &["--accept-loss", "--winner 3"]),
             ([Down, Down, Down], &[]),
         ] {
             let partition = partition(0, states);
             let alternatives = Choices::default().alternatives(&partition);
-            assert!(alternatives.iter().map(|(options, _)| options).eq(expected), "{states:?}");
+            let options: Vec<_> =
+                alternatives.iter().map(|(options, _)| options.to_string()).collect();
+            assert_eq!(options, expected, "{states:?}");
 
-            for (options, winner) in alternatives {
+            for (options, (_, winner)) in options.iter().zip(alternatives) {
                 let command: Command =
                     clap::Parser::parse_from(["elect", "t"].into_iter().chain(options.split(' ')));
                 assert_eq!(propose(&command.choices, states), Some((winner.id(), true)));

@@ -16,6 +16,9 @@ use crate::remote::rebalance::join_ids;
 /// Up to so many partitions are shown with the logs of all their replicas.
 const MAX_DETAILED_PARTITIONS: usize = 10;
 
+/// The same limit for undecided partitions that one command settles.
+const MAX_SIMILAR_PARTITIONS: usize = 2;
+
 /// Describes the partitions whose winners are accepted. A loss is always shown with the logs.
 pub fn accepted_lines(proposals: &[Proposal<'_>]) -> Vec<String> {
     let mut lossless = Vec::new();
@@ -49,8 +52,14 @@ pub fn print_refusals(proposals: &[Proposal<'_>]) {
     }
 }
 
-/// Counts the elections, and describes the partitions that need a decision.
-pub fn summary_lines(proposals: &[Proposal<'_>], offline: usize, choices: &Choices) -> Vec<String> {
+/// Counts the elections, and describes the partitions that need a decision. `command_with` returns
+/// the command line that repeats this command with other choices.
+pub fn summary_lines(
+    proposals: &[Proposal<'_>],
+    offline: usize,
+    choices: &Choices,
+    command_with: impl Fn(&Choices) -> String,
+) -> Vec<String> {
     if proposals.is_empty() && offline == 0 {
         return vec!["No selected partition is offline.".to_owned()];
     }
@@ -62,11 +71,12 @@ pub fn summary_lines(proposals: &[Proposal<'_>], offline: usize, choices: &Choic
         lines.push(format!("Add --execute to elect the winners of {accepted} of them."));
     }
 
-    let undecided: Vec<&Proposal<'_>> = proposals
-        .iter()
-        .filter(|proposal| matches!(proposal.outcome, Outcome::Unproven | Outcome::NoWinner(_)))
-        .collect();
-    let (detailed, others) = undecided.split_at(undecided.len().min(MAX_DETAILED_PARTITIONS));
+    let undecided: Vec<&Proposal<'_>> =
+        proposals.iter().filter(|proposal| proposal.needs_decision()).collect();
+    let common = choices.common_alternative(proposals).filter(|_| undecided.len() > 1);
+    let max_detailed =
+        if common.is_some() { MAX_SIMILAR_PARTITIONS } else { MAX_DETAILED_PARTITIONS };
+    let (detailed, others) = undecided.split_at(undecided.len().min(max_detailed));
     if !others.is_empty() {
         let names: Vec<String> =
             others.iter().map(|proposal| partition_name(proposal.partition)).collect();
@@ -80,6 +90,16 @@ pub fn summary_lines(proposals: &[Proposal<'_>], offline: usize, choices: &Choic
     for proposal in detailed {
         lines.push(String::new());
         lines.extend(decision_lines(proposal, choices));
+    }
+
+    if let Some(common) = common {
+        lines.push(String::new());
+        lines.push(format!(
+            "If you cannot avoid the losses, copy the partitions' files. This command then settles all {} partitions, \
+             and shows what each may lose if you omit --execute:",
+            undecided.len()
+        ));
+        lines.push(format!("  {}", command_with(&common)));
     }
     lines
 }
@@ -126,6 +146,15 @@ fn decision_lines(proposal: &Proposal<'_>, choices: &Choices) -> Vec<String> {
                     .map(|loss| format!("      broker {}: {loss}", other.id())),
             );
         }
+    }
+
+    let is_withheld = |replica: &Replica| replica.state.can_lead && !partition.may_offer(replica);
+    if partition.replicas.iter().any(is_withheld) {
+        lines.push(
+            "  As a last resort, --give-up or --winner can elect a replica that is or may be empty, which erases the \
+             logs that were not read."
+                .to_owned(),
+        );
     }
     lines
 }
@@ -276,7 +305,7 @@ fn describe_loss(winner: &Replica, replica: &Replica) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::proposal::tests::State::{Down, Rescued};
+    use super::super::proposal::tests::State::{self, Down, Rescued, Unread, UnreadNewDisk};
     use super::super::proposal::tests::{LONG, SHORT, partition};
     use super::*;
 
@@ -296,7 +325,7 @@ mod tests {
             accepted[98].contains("only the missing disk or files of broker 1 hold will be lost")
         );
 
-        let summary = summary_lines(&proposals, 100, &choices).join("\n");
+        let summary = summary_lines(&proposals, 100, &choices, |_| unreachable!()).join("\n");
         let mut rest = summary.as_str();
         for expected in [
             "elect the winners of 98 of them",
@@ -311,6 +340,54 @@ mod tests {
             "broker 1: its records from offset 20 on would be lost",
         ] {
             rest = rest.split_once(expected).unwrap_or_else(|| panic!("{expected}:\n{summary}")).1;
+        }
+    }
+
+    /// The summary of a hundred partitions, of which the first may differ from the others.
+    fn summary(first: [State<'_>; 3], others: [State<'_>; 3]) -> Vec<String> {
+        let partitions: Vec<_> = (0..100)
+            .map(|index| partition(index, if index == 0 { first } else { others }))
+            .collect();
+        let choices = Choices::default();
+        let proposals: Vec<_> =
+            partitions.iter().map(|partition| choices.propose(partition)).collect();
+        summary_lines(&proposals, 100, &choices, |common| format!("elect {common}"))
+    }
+
+    #[test]
+    fn one_command_is_printed_if_the_same_options_settle_all_undecided_partitions() {
+        let new_disk = Rescued(0, &[]);
+        let one_down = [new_disk, LONG, Down];
+        let no_epoch_cache = [new_disk, Unread, Unread];
+        let only_copy_unread = [new_disk, Unread, new_disk];
+        let decided = [new_disk, SHORT, LONG];
+
+        for (first, others, expected) in [
+            (one_down, one_down, Some("--give-up 3")),
+            (decided, one_down, Some("--give-up 3")),
+            (only_copy_unread, only_copy_unread, Some("--winner 2")),
+            // The options differ.
+            ([new_disk, Down, LONG], one_down, None),
+            ([Rescued(15, &[(0, 30)]), LONG, Down], one_down, None),
+            ([Down, Down, Down], one_down, None),
+            // Broker 2 would also win the first partition, and lose records there.
+            (decided, only_copy_unread, None),
+            // Nothing shows that broker 2 is better than broker 3.
+            (no_epoch_cache, no_epoch_cache, None),
+        ] {
+            let lines = summary(first, others);
+            let command = lines.last().unwrap().strip_prefix("  elect ");
+            assert_eq!(command, expected, "{first:?} {others:?}");
+            assert!(command.is_none() || lines.len() < 40, "{lines:#?}");
+        }
+    }
+
+    #[test]
+    fn an_empty_replica_is_only_named_as_the_last_resort_while_a_running_replica_is_unread() {
+        for states in [[Rescued(0, &[]), Unread, Down], [UnreadNewDisk, Unread, Unread]] {
+            let text = summary(states, states).join("\n");
+            assert!(!text.contains("elects broker 1"), "{text}");
+            assert!(text.contains("As a last resort, --give-up or --winner"), "{text}");
         }
     }
 }
