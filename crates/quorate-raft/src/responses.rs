@@ -309,9 +309,7 @@ impl<P> Raft<P> {
         // end the campaign, which their votes decide.
         let knows_leader = matches!(self.role, RoleState::Follower(_) | RoleState::Prospective(_));
         if knows_leader && known == Some(leader) {
-            if !endpoints.is_empty() {
-                self.leader_endpoints = endpoints.to_vec();
-            }
+            self.update_leader_endpoints(endpoints);
             return false;
         }
 
@@ -329,6 +327,19 @@ impl<P> Raft<P> {
             self.save_election();
         }
         false
+    }
+
+    /// BeginQuorumEpoch lists all endpoints of the leader, but a response has only the endpoint on
+    /// its own listener. The clients of the other listeners still need theirs.
+    fn update_leader_endpoints(&mut self, reported: &[Endpoint]) {
+        if let [single] = reported
+            && let Some(known) =
+                self.leader_endpoints.iter_mut().find(|known| known.name == single.name)
+        {
+            known.clone_from(single);
+        } else if !reported.is_empty() {
+            self.leader_endpoints = reported.to_vec();
+        }
     }
 
     /// Whether the epoch is larger than the current one and valid.

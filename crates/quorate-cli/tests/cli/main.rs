@@ -15,6 +15,7 @@ mod features;
 mod foreign_clusters;
 mod format;
 mod health;
+mod listeners;
 mod metrics;
 mod process;
 mod process_cluster;

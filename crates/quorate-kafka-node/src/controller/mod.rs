@@ -60,7 +60,7 @@ use self::pending_requests::PendingRequests;
 use self::published_state::{ControllerView, PublishedState};
 use self::reachability::WorkerReachability;
 pub use self::registration::ControllerRegistrationConfig;
-use self::registration::ControllerRegistrationManager;
+use self::registration::{ControllerRegistrationManager, registered_endpoints};
 use self::retired_controllers::RetiredControllers;
 use self::split_brain::SplitBrainDetector;
 use crate::codec::KafkaCodec;
@@ -392,6 +392,10 @@ impl ControllerNode {
             end = end.0,
             "the image at {end}"
         );
+
+        if delta.controllers().next().is_some() {
+            self.replica.quorum.set_registered_endpoints(registered_endpoints(delta.after()));
+        }
 
         self.crash_detector.on_published(&delta);
         if is_new {

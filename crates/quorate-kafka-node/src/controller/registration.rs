@@ -9,11 +9,12 @@
 //! neither is a voter, or the voters are static, the registrations show the conflict: the newcomer
 //! sees the incarnation return that it has replaced, and gives up.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_controller::{ControllerCommand, QuorumController, RequestContext};
 use quorate_engine::{CommandId, Priority};
-use quorate_metadata::{ControllerRegistration, MetadataImage};
+use quorate_metadata::{ControllerRegistration, MetadataImage, RegisteredListener};
 use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
 use quorate_node::io::Now;
 use quorate_node::quorum::QuorumConfig;
@@ -313,4 +314,17 @@ impl ControllerRegistrationManager {
             self.state = RegistrationState::Due { at: now.mono + MIN_REGISTRATION_BACKOFF };
         }
     }
+}
+
+/// The endpoints of each registered controller.
+pub(super) fn registered_endpoints(image: &MetadataImage) -> BTreeMap<NodeId, Vec<Endpoint>> {
+    let to_endpoint = |listener: &RegisteredListener| Endpoint {
+        name: listener.name.clone(),
+        host: listener.host.clone(),
+        port: listener.port,
+    };
+    let controllers = image.controllers();
+    controllers
+        .map(|controller| (controller.id, controller.endpoints.iter().map(to_endpoint).collect()))
+        .collect()
 }

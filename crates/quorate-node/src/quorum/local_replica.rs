@@ -1,9 +1,11 @@
 //! This node's Raft and log. All parts of a [`Quorum`](super::Quorum) read this state, and only the
 //! quorum itself changes it.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use quorate_raft::Raft;
-use quorate_types::{Epoch, EpochHistory, KRaftVersion, NodeId, Offset, RecoveryPoint};
+use quorate_types::{Endpoint, Epoch, EpochHistory, KRaftVersion, NodeId, Offset, RecoveryPoint};
 
 use super::QuorumConfig;
 use super::conversions::pick_endpoint;
@@ -16,6 +18,8 @@ pub(super) struct LocalReplica {
     pub(super) raft: Raft<Bytes>,
     pub(super) batch_cache: BatchCache,
     pub(super) epoch_history: EpochHistory,
+    /// The endpoints that the controllers have registered in the replicated state.
+    pub(super) registered_endpoints: BTreeMap<NodeId, Vec<Endpoint>>,
 }
 
 impl LocalReplica {
@@ -68,6 +72,15 @@ impl LocalReplica {
     pub(super) fn epoch_before(&self, end: Offset) -> Option<Epoch> {
         let remembered = || Some(self.epoch_history.start_of_epoch_at(end - 1)?.epoch);
         self.raft.epoch_before(end).or_else(remembered)
+    }
+
+    /// The endpoint of a controller on exactly that listener, as the log has it. A static voter set
+    /// names only the first listener, so the registration counts too.
+    pub(super) fn stored_endpoint(&self, id: NodeId, listener: &str) -> Option<&Endpoint> {
+        let in_voter_set = self.raft.voters().get(id).map(|voter| &voter.endpoints);
+        let mut endpoints =
+            in_voter_set.into_iter().chain(self.registered_endpoints.get(&id)).flatten();
+        endpoints.find(|endpoint| endpoint.name == listener)
     }
 
     /// The address of a voter on the controllers' listener, if known.

@@ -58,7 +58,8 @@ use quorate_raft::{
 };
 use quorate_sasl::{Credentials, Nonces};
 use quorate_types::{
-    Epoch, EpochHistory, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, RecoveryPoint, Rng,
+    Endpoint, Epoch, EpochHistory, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch,
+    RecoveryPoint, Rng,
 };
 
 use self::conversions::{to_encoded_batch, window_from_wire};
@@ -239,7 +240,13 @@ impl Quorum {
             counts: QuorumCounts::new(raft.role(), now.mono),
             sync_timer: SyncTimer::default(),
             outbox: Outbox::default(),
-            local: LocalReplica { config, raft, batch_cache, epoch_history },
+            local: LocalReplica {
+                config,
+                raft,
+                batch_cache,
+                epoch_history,
+                registered_endpoints: BTreeMap::new(),
+            },
         };
 
         quorum.divergence_checker().plan_startup_checks(now);
@@ -487,6 +494,12 @@ impl Quorum {
     /// replace its log.
     pub fn set_registration_offset(&mut self, replica: NodeId, offset: Offset) {
         self.recovery_checks.set_registration_offset(replica, offset);
+    }
+
+    /// Sets the endpoints that the controllers have registered. A follower names the leader by them
+    /// on a listener for which Raft knows no endpoint.
+    pub fn set_registered_endpoints(&mut self, endpoints: BTreeMap<NodeId, Vec<Endpoint>>) {
+        self.local.registered_endpoints = endpoints;
     }
 
     /// Names this node in the client id of its requests, as a replica with that id would. Call it

@@ -240,8 +240,11 @@ impl RequestHandler<'_> {
             return;
         }
 
+        // A follower that has learned of the leader from a response knows only the endpoint on the
+        // controllers' listener.
         let known = pick_endpoint(&leadership.endpoints, listener)
             .filter(|endpoint| is_default || endpoint.name == listener)
+            .or_else(|| self.local.stored_endpoint(leadership.leader?, listener))
             .cloned();
         if known.is_none() && !is_default {
             leadership.leader = None;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_raft::{Config, Destination, Role, RpcError, rpc};
-use quorate_types::{ErrorCode, NodeId, Offset, OffsetAndEpoch};
+use quorate_types::{Endpoint, Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch};
 
 use crate::elections_and_commits::election_state;
 use crate::node::{DiskOp, Output, Payload, batch, endpoint, replica_key};
@@ -367,4 +367,23 @@ fn a_leader_without_an_endpoint_is_saved_when_a_peer_names_it_for_the_current_ep
         panic!("nothing is saved")
     };
     assert_eq!((node.role(), saved.leader), (Role::Unattached, Some(NodeId(8))));
+}
+
+#[test]
+fn a_response_updates_only_the_endpoint_of_its_own_listener() {
+    let mut node = TestNode::new();
+    let of_clients = Endpoint { name: "CLIENTS".into(), port: 9094, ..endpoint(2) };
+    node.send_request(rpc::Request::BeginQuorumEpoch(rpc::BeginQuorumEpochRequest {
+        voter: None,
+        leader: NodeId(2),
+        epoch: Epoch(3),
+        endpoints: vec![endpoint(2), of_clients.clone()],
+    }));
+
+    let (call, _) = node.take_fetch();
+    let moved = Endpoint { port: 9193, ..endpoint(2) };
+    let mut leadership = node.leader_and_epoch(3, Some(2));
+    leadership.endpoints = vec![moved.clone()];
+    node.respond(call, fetch_response(ErrorCode::None, leadership));
+    assert_eq!(node.raft.leader_endpoints(), [moved, of_clients]);
 }
