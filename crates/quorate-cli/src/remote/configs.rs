@@ -224,10 +224,13 @@ impl Configs {
             bail!(advice);
         }
 
-        // The setting may be the one that keeps the brokers from starting.
-        if !affected.is_empty() {
+        // The setting may be the one that keeps the brokers from starting, so it is not refused. A
+        // broker that has never registered is at the same risk as one that has stopped.
+        if self.resource.cluster || !affected.is_empty() {
             output::print_error(format_args!(
-                "no running broker has checked {name}; when the brokers start, look for errors in their logs"
+                "no running broker has checked {name}; when the brokers start, look for errors in their logs. \
+                 A Kafka broker that refuses a stored value can ignore all defaults of the cluster, including \
+                 {MIN_INSYNC_REPLICAS}"
             ));
         }
         Ok(())

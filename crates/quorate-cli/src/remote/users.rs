@@ -38,8 +38,8 @@ enum Command {
     Set {
         /// The user's name.
         name: String,
-        /// SCRAM-SHA-256 or SCRAM-SHA-512.
-        #[arg(long, default_value = "SCRAM-SHA-256", value_parser = parse_mechanism)]
+        /// SCRAM-SHA-256 or SCRAM-SHA-512. The listener must enable this mechanism.
+        #[arg(long, default_value = "SCRAM-SHA-512", value_parser = parse_mechanism)]
         mechanism: ScramHash,
         /// How often the password is hashed, from 4096 to 16384.
         #[arg(long, value_name = "COUNT", default_value_t = DEFAULT_ITERATIONS)]

@@ -132,12 +132,16 @@ fn a_password_comes_from_the_standard_input_and_may_contain_anything() {
         let (is_done, text) = set(arguments, input);
         assert!(!is_done && text.contains(reason) && !text.contains("secret"), "{text}");
     }
-    assert_eq!(credential(ScramHash::Sha256), None);
+    assert_eq!([ScramHash::Sha256, ScramHash::Sha512].map(credential), [None, None]);
+
+    // The default must be a mechanism that the guide's listener enables.
+    let guide = include_str!("../../../../docs/operations/security.md");
+    assert!(guide.contains("clients.sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512\n"));
 
     let password = " x,name=admin ]";
     for (hash, option, ending, other) in [
-        (ScramHash::Sha256, "ann", "\n", "SCRAM-SHA-512"),
-        (ScramHash::Sha512, "ann --mechanism SCRAM-SHA-512", "\r\n", "SCRAM-SHA-256"),
+        (ScramHash::Sha512, "ann", "\n", "SCRAM-SHA-256"),
+        (ScramHash::Sha256, "ann --mechanism SCRAM-SHA-256", "\r\n", "SCRAM-SHA-512"),
     ] {
         let (is_done, text) = set(option, &format!("{password}{ending}"));
         assert!(is_done && text.contains(&format!("for {other}, that one stays valid")), "{text}");
@@ -231,4 +235,21 @@ fn a_controller_without_a_quorum_reports_no_metadata_version() {
     assert!(wait_until(|| connect().is_ok()));
     let versions = connect().unwrap().send(&ApiVersionsRequest::from_quorate()).unwrap();
     assert_eq!(versions.finalized_features, []);
+}
+
+#[test]
+fn a_setting_of_brokers_causes_a_warning_before_the_first_broker_has_started() {
+    let controller = EmbeddedController::start(|spec| spec);
+    for (command, has_warning) in [
+        ("configs --cluster --set num.replica.fetchers=4", true),
+        ("configs --cluster --set max.connections=500", false),
+    ] {
+        let (code, text) = controller.run(command);
+        assert_eq!(code, 0, "{command}: {text}");
+        assert_eq!(
+            text.contains("no running broker has checked"),
+            has_warning,
+            "{command}: {text}"
+        );
+    }
 }
