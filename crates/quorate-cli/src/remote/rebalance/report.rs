@@ -155,7 +155,11 @@ pub fn verdict_text(
     let remaining = loads.iter().filter(|(id, _)| !options.removed.contains(id));
     let amounts: Vec<_> = remaining.map(|(_, [_, after])| after.amount(options.measure)).collect();
     let is_drained = RemainingReplicas::after_plan(cluster, options, &plan.replicas).0.is_empty();
-    let verdict = if is_drained && is_balanced(&amounts, options.measure) {
+
+    // The amounts are those after the pending moves, so they say nothing if a move cannot finish.
+    let verdict = if plan.unresolved_reassignments(cluster).next().is_some() {
+        "No replica moves, and the reassignments above remain unfinished.\n"
+    } else if is_drained && is_balanced(&amounts, options.measure) {
         "The cluster is balanced.\n"
     } else {
         "No replica moves. With these options, racks and sizes, no move improves the balance.\n"

@@ -491,6 +491,28 @@ fn an_uneven_cluster_is_not_called_balanced() -> anyhow::Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_cluster_with_a_move_that_cannot_finish_is_not_called_balanced() -> anyhow::Result<()> {
+    let mut cluster = half_finished_move(&[3, 4, 5]);
+    cluster.partitions[0].leader = -1;
+
+    let options = options(&[1, 2], &[]);
+    let plan = RebalancePlan::new(&mut cluster, &options)?;
+    let text = report::verdict_text(&cluster, &plan, &options);
+    assert!(text.contains("cannot finish") && !text.contains("is balanced"), "{text}");
+
+    // The receiver is dead, and the other brokers have replicas of the partition already.
+    let mut cluster = cluster_with(&[1, 2], &[("a", vec![vec![1, 2]])]);
+    start_move(&mut cluster.partitions[0], 2, 3);
+    cluster.partitions[0].leader = -1;
+
+    let options = self::options(&[3], &[]);
+    let plan = RebalancePlan::new(&mut cluster, &options)?;
+    let text = report::verdict_text(&cluster, &plan, &options);
+    assert!(text.contains("cannot finish") && !text.contains("is balanced"), "{text}");
+    Ok(())
+}
+
 /// Broker 1 has 10 replicas of 10 GB. The directories of brokers 2 and 3 have these sizes and this
 /// free space in GB.
 fn cluster_with_disks(disks: &[(u64, u64)]) -> ClusterLayout {
