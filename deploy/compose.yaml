@@ -55,6 +55,12 @@ x-broker: &broker
   image: docker.io/apache/kafka:4.2.0
   restart: unless-stopped
   stop_grace_period: 60s
+  healthcheck:
+    # A broker opens its listeners only when it is unfenced, and so can serve clients.
+    test: [CMD, bash, -c, "exec 3<>/dev/tcp/127.0.0.1/9092"]
+    interval: 5s
+    timeout: 3s
+    start_period: 120s
   # This also stops the brokers first, whose controlled shutdown needs the controllers.
   depends_on:
     controller-1: {condition: service_healthy}

@@ -182,9 +182,7 @@ class ContainersSuite:
         servers = [self.engine.controller(member) for member in members]
 
         def is_healthy(member):
-            test = self.services[member.host]["healthcheck"]["test"][1:]
-            port = self.engine.port(member.host, HTTP_PORT)
-            return run([word.replace(str(HTTP_PORT), str(port)) for word in test])[0] == 0
+            return self.passes_health_check(member, HTTP_PORT)
 
         servers[0].start().wait_for("asking the other controllers", 30)
         check(not is_healthy(members[0]), "a lone controller is healthy")
@@ -195,21 +193,24 @@ class ContainersSuite:
         check(not any("unknown key" in server.text() for server in servers), servers[0].text())
         return f"voters {self.wait_for_voters(self.engine, members)}"
 
-    @step("a stock broker with the variables of the Compose file takes records", needs=["compose_controllers"])
+    def passes_health_check(self, container, port):
+        test = self.services[container.host]["healthcheck"]["test"][1:]
+        local_port = self.engine.port(container.host, port)
+        return run([word.replace(str(port), str(local_port)) for word in test])[0] == 0
+
+    @step("the stock brokers of the Compose file take records as soon as they are healthy", needs=["compose_controllers"])
     def compose_broker(self):
         if self.context.kafka.release < (4, 2):
             raise Skipped("a cluster that bootstraps itself has the features of Kafka 4.2")
 
         brokers = [containers.compose_container(name, it) for name, it in self.services.items() if "image" in it]
         for broker in brokers:
-            self.engine.environment(broker)  # fails for a wrong host or port
-        self.engine.stock_broker(brokers[0]).start().wait_for("Kafka Server started", 120)
+            self.engine.stock_broker(broker).start()
+            check(not self.passes_health_check(broker, 9092), "a broker is healthy before it has started")
+        wait_until(lambda: all(self.passes_health_check(broker, 9092) for broker in brokers), 120, "healthy brokers")
 
-        # The defaults of the file need all three brokers.
+        # As in the guide, the first record creates the topic. The defaults of the file need all three brokers.
         address = self.engine.address(brokers[0].host, 9092)
-        self.context.kafka.tool(
-            "kafka-topics", "--bootstrap-server", address, "--create", "--topic", "orders", "--replication-factor", 1
-        )
         self.context.clients.kcat("-P", "-b", address, "-t", "orders", stdin="first\n")
         read = self.context.clients.kcat("-C", "-b", address, "-t", "orders", "-e", "-q")
         check(read.split() == ["first"], read)
