@@ -126,7 +126,7 @@ mod conformance {
     quorate::placement::placer_tests!(super::FewestReplicasPlacer);
 
     #[test]
-    #[ignore = "slow without optimization"]
+    #[ignore = "takes minutes, so only the checks before a release run it"]
     fn it_conforms_with_100_seeds() {
         let suite = quorate::placement::conformance::PlacerSuite::new().seeds(100);
         suite.check(&super::FewestReplicasPlacer).unwrap();

@@ -136,7 +136,7 @@ fn it_conforms() {
 }
 
 #[test]
-#[ignore = "slow without optimization"]
+#[ignore = "takes minutes, so only the checks before a release run it"]
 fn it_conforms_with_100_seeds() {
     PlacerSuite::new().seeds(100).check(&HomeRackPlacer { home: "rack-1" }).unwrap();
 }

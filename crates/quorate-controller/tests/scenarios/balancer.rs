@@ -185,8 +185,8 @@ fn skewed_loads_get_even_and_stay_through_noise_and_a_failover() {
 }
 
 #[test]
-#[ignore = "it is slow in a debug build"]
-fn ten_thousand_skewed_loads_get_even_on_sixty_workers() {
+#[ignore = "slow, so CI runs it"]
+fn slow_ten_thousand_skewed_loads_get_even_on_sixty_workers() {
     check_skewed_loads(60, 10_000);
 }
 

@@ -52,8 +52,8 @@ fn the_default_balancer_has_all_properties() {
 }
 
 #[test]
-#[ignore = "takes long"]
-fn the_default_balancer_has_all_properties_on_many_clusters() {
+#[ignore = "slow, so CI runs it"]
+fn slow_the_default_balancer_has_all_properties_on_many_clusters() {
     BalancerSuite::new().seed(2).cases(5000).check(&DefaultBalancer).unwrap();
 }
 

@@ -228,7 +228,7 @@ fn slow_it_conforms_with_weights_pools_spreads_and_leaders_in_more_combinations(
 }
 
 #[test]
-#[ignore = "slow without optimization"]
+#[ignore = "takes minutes, so only the checks before a release run it"]
 fn it_conforms_with_100_seeds() {
     for suite in suites().into_iter().chain([PlacerSuite::new()]) {
         suite.seeds(100).check(&LabelPlacer).unwrap();

@@ -142,7 +142,7 @@ fn a_custom_property_may_panic() {
 }
 
 #[test]
-#[ignore = "slow without optimization"]
+#[ignore = "takes minutes, so only the checks before a release run it"]
 fn it_conforms_with_100_seeds() {
     suite().seeds(100).check(&PLACER).unwrap();
 }

@@ -167,7 +167,7 @@ fn a_case_that_violates_a_rule_is_shrunk() {
 }
 
 #[test]
-#[ignore = "slow without optimization"]
+#[ignore = "takes minutes, so only the checks before a release run it"]
 fn it_conforms_with_100_seeds() {
     suite().seeds(100).check(&DiskPlacer(None)).unwrap();
 }
