@@ -960,8 +960,8 @@ fn a_broker_that_loads_its_logs_is_awaited_until_its_fetches_end() {
     assert_new_disk_waits_during(Outage::run_while_loading);
 }
 
-/// A stock broker sends heartbeats until it has caught up with the metadata, and none while it loads
-/// its logs. So the session that those heartbeats have begun expires.
+/// A stock broker sends heartbeats until it has caught up with the metadata, and none while it
+/// loads its logs. So the session that those heartbeats have begun expires.
 #[test]
 fn a_broker_that_loads_its_logs_is_still_awaited_after_its_session_has_expired() {
     for has_failover in [false, true] {

@@ -242,9 +242,10 @@ impl RequestHandler<'_> {
 
         // A follower that has learned of the leader from a response knows only the endpoint on the
         // controllers' listener.
+        let other_leader = leadership.leader.filter(|leader| *leader != own.local.id);
         let known = pick_endpoint(&leadership.endpoints, listener)
             .filter(|endpoint| is_default || endpoint.name == listener)
-            .or_else(|| self.local.stored_endpoint(leadership.leader?, listener))
+            .or_else(|| self.local.stored_endpoint(other_leader?, listener))
             .cloned();
         if known.is_none() && !is_default {
             leadership.leader = None;
