@@ -133,7 +133,9 @@ pub mod replication;
 mod scram;
 pub mod shards;
 
-pub use balancer::{BalancerEvent, BalancerState, BalancerStatus};
+pub use balancer::{
+    BalancerEvent, BalancerState, BalancerStatus, RepairStatus, WaitReason, WaitingPartitions,
+};
 pub use configuration::{LogLevel, Loggers, NodeSetting, TopicConfigKeys};
 pub use context::{ControllerContext, TopicRules, check_broker_epoch};
 pub(crate) use error::error_code_and_message;
@@ -148,7 +150,7 @@ pub use quorate_config::{
 };
 pub use quorum_controller::QuorumController;
 pub use quorum_controller::command::{ControllerCommand, RequestContext, failure_response};
-pub use quorum_controller::config::{ControllerConfig, DelegationTokenConfig, IntervalTooShort};
+pub use quorum_controller::config::{ControllerConfig, DelegationTokenConfig, InvalidInterval};
 pub use quorum_controller::soft_state::ControllerSoftState;
 pub use quorum_controller::tasks::ControllerTask;
 pub use quorum_controller::topics::protected_topics::ProtectedTopics;

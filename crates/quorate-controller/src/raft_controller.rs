@@ -272,6 +272,9 @@ impl<T> RaftController<T> {
             self.bytes_since_snapshot += bytes.len() as u64 + BATCH_OVERHEAD_BYTES;
             Some(S::Payload::from_chunk(bytes))
         });
+        while let Some(event) = self.soft_state_mut().and_then(|soft| soft.balancer.take_event()) {
+            tracing::info!(target: "quorate.events", "{event}");
+        }
         self.collect_outputs(raft.raft().leader())
     }
 

@@ -56,6 +56,14 @@ pub const BROKER_CONFIGS: [&str; 7] = [
 pub const BALANCER_CONFIG_PREFIX: &str = "quorate.balancer.";
 /// The key of [`BalancerSettings::is_paused`].
 pub const PAUSED_CONFIG: &str = "quorate.balancer.paused";
+/// The key of [`BalancerSettings::replace_after`].
+pub const REPLACE_AFTER_CONFIG: &str = "quorate.balancer.replace.after.ms";
+
+/// The valid values of [`BalancerSettings::replace_after`] and [`BalancerSettings::copy_timeout`].
+pub const REPAIR_TIMES: RangeInclusive<Duration> =
+    Duration::from_secs(1)..=Duration::from_secs(86_400);
+
+const MIN_DEFAULT_COPY_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The weight of a broker without a configured weight.
 pub const DEFAULT_WEIGHT: u32 = 100;
@@ -170,6 +178,14 @@ pub struct BalancerSettings {
     /// `leader.return.delay.ms`: how long a broker must have been in sync before leaders return to
     /// it. By default one minute.
     pub leader_return_delay: Duration,
+    /// `replace.after.ms`: how long a broker must be down before it counts as dead. With a value,
+    /// the controller moves the replicas off dead and draining brokers. By default, and with 0, it
+    /// does not.
+    pub replace_after: Option<Duration>,
+    /// `receiver.copies.max`: the maximum number of such replicas that one broker copies at a time.
+    /// By default 2.
+    pub max_receiver_copies: usize,
+    copy_timeout: Option<Duration>,
 }
 
 impl Default for BalancerSettings {
@@ -183,16 +199,28 @@ impl Default for BalancerSettings {
             max_leader_moves: 100,
             returns_leaders: false,
             leader_return_delay: Duration::from_secs(60),
+            replace_after: None,
+            max_receiver_copies: 2,
+            copy_timeout: None,
         }
     }
 }
 
 impl BalancerSettings {
+    /// `copy.timeout.ms`: how long a new replica may need to get in sync before the controller
+    /// tries another broker. By default the larger of [`replace_after`](Self::replace_after) and
+    /// five minutes.
+    pub fn copy_timeout(&self) -> Duration {
+        let default = self.replace_after.unwrap_or_default().max(MIN_DEFAULT_COPY_TIMEOUT);
+        self.copy_timeout.unwrap_or(default)
+    }
+
     /// Sets the value of a key without its prefix.
     fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         let count = || parse_number(value, 1..=10_000).map(|count| count as usize);
         let duration =
             |min| parse_number(value, min..=86_400_000).map(|ms| Duration::from_millis(ms.into()));
+        let repair_time = || duration(REPAIR_TIMES.start().as_millis() as u32).map(Some);
 
         match name {
             "paused" => self.is_paused = parse_boolean(value)?,
@@ -203,9 +231,16 @@ impl BalancerSettings {
             "leader.moves.max" => self.max_leader_moves = count()?,
             "leader.return.enable" => self.returns_leaders = parse_boolean(value)?,
             "leader.return.delay.ms" => self.leader_return_delay = duration(0)?,
+            "replace.after.ms" if value.trim() == "0" => self.replace_after = None,
+            "replace.after.ms" => {
+                self.replace_after = repair_time().map_err(|error| error + ", or 0 for off")?
+            }
+            "receiver.copies.max" => self.max_receiver_copies = count()?,
+            "copy.timeout.ms" => self.copy_timeout = repair_time()?,
             _ => {
                 return Err("the balancer has only the settings paused, interval.ms, fill.delay.ms, moves.max, \
-                            worker.moves.max, leader.moves.max, leader.return.enable and leader.return.delay.ms"
+                            worker.moves.max, leader.moves.max, leader.return.enable, leader.return.delay.ms, \
+                            replace.after.ms, receiver.copies.max and copy.timeout.ms"
                     .to_owned());
             }
         }

@@ -1,10 +1,11 @@
 //! Runs a [`Balancer`](quorate_placement::balancer::Balancer) in the active controller.
 //!
-//! A periodic task takes these steps, for one plan at a time:
+//! A periodic task runs the [repair] of replicas, and then takes these steps, for one plan at a
+//! time:
 //!
 //! 1. Skip planning unless workers own shards, a marked broker leads, or leaders should return to
 //!    their preferred replicas. Also skip it if the last plan was empty and nothing has changed.
-//! 2. Hand a [`PlanJob`] with a clone of the image to the driver, which runs the job on another
+//! 2. Hand a job with a clone of the image to the driver, which runs the job on another
 //!    thread.
 //! 3. Poll for the result, check each move against the current state, and start the moves that are
 //!    still allowed.
@@ -25,6 +26,7 @@
 
 mod plan;
 mod recent_moves;
+mod repair;
 mod status;
 mod steady_loads;
 #[cfg(test)]
@@ -32,18 +34,22 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, TryRecvError};
+use std::sync::mpsc::TryRecvError;
 use std::time::Duration;
 
 use quorate_engine::EarlyReturn;
 use quorate_metadata::balancing::BalancerSettings;
 use quorate_metadata::{MetadataImage, PartitionId};
-use quorate_placement::balancer::MoveLimits;
+use quorate_placement::balancer::{Move, MoveLimits};
+use quorate_protocol::records::MetadataRecord;
 use quorate_types::{BrokerEpoch, MonoTime, NodeId};
 
-use self::plan::{CheckedPlan, Conditions, PlanInput, PlanJob};
+use self::plan::{CheckedPlan, Conditions, PlanContext, PlanInput, RunningPlan};
 use self::recent_moves::RecentMoves;
-pub use self::status::{BalancerEvent, BalancerStatus};
+use self::repair::RepairState;
+pub use self::status::{
+    BalancerEvent, BalancerStatus, RepairStatus, WaitReason, WaitingPartitions,
+};
 use self::steady_loads::SteadyLoads;
 use crate::quorum_controller::Proposal;
 use crate::{ManagerState, QuorumController};
@@ -77,7 +83,7 @@ const IN_SYNC_PERCENT: usize = 90;
 #[derive(Debug, Default)]
 pub struct BalancerState {
     events: VecDeque<BalancerEvent>,
-    running: Option<RunningPlan>,
+    running: Option<RunningPlan<PlanInput, CheckedPlan>>,
     /// The input of the last plan, if that plan had no moves.
     idle_input: Option<Arc<PlanInput>>,
     next_plan: MonoTime,
@@ -87,14 +93,8 @@ pub struct BalancerState {
     in_sync_since: BTreeMap<(NodeId, BrokerEpoch), MonoTime>,
     loads: SteadyLoads,
     recent_moves: RecentMoves,
+    repair: RepairState,
     status: BalancerStatus,
-}
-
-#[derive(Debug)]
-struct RunningPlan {
-    input: Arc<PlanInput>,
-    since: MonoTime,
-    result: Receiver<Result<CheckedPlan, String>>,
 }
 
 /// The progress of starting the moves of a plan.
@@ -108,7 +108,8 @@ struct StartedMoves {
 }
 
 impl BalancerState {
-    /// Removes and returns the oldest queued event, for the driver to log.
+    /// Removes and returns the oldest queued event, for the driver to log. `RaftController` and
+    /// the full node do that.
     pub fn take_event(&mut self) -> Option<BalancerEvent> {
         self.events.pop_front()
     }
@@ -116,6 +117,10 @@ impl BalancerState {
     /// The balancer's counters, and the reasons why it is blocked.
     pub fn status(&self) -> &BalancerStatus {
         &self.status
+    }
+
+    pub(crate) fn on_record_appended(&mut self, image: &MetadataImage, record: &MetadataRecord) {
+        self.repair.on_record_appended(image, record);
     }
 
     fn push_event(&mut self, event: BalancerEvent) {
@@ -255,6 +260,15 @@ pub(crate) fn run_task(
     let now = proposal.now();
 
     let mut progress = proposal.progress::<StartedMoves>().cloned();
+    if progress.is_none() {
+        repair::run_task(controller, proposal, &settings)?;
+
+        // A failed plan of the balancer drops the records of its run, so it gets the next run.
+        if !proposal.records().is_empty() {
+            return Ok(POLL_INTERVAL);
+        }
+    }
+
     if progress.is_none()
         && let Some(result) = proposal.soft_state_mut().balancer.poll_plan(now, settings.interval)
     {
@@ -276,7 +290,7 @@ pub(crate) fn run_task(
     let state = &proposal.soft_state().balancer;
     Ok(match state.running {
         Some(_) => POLL_INTERVAL,
-        None => state.next_plan.since(now).clamp(POLL_INTERVAL, IDLE_INTERVAL),
+        None => state.next_plan.since(now).clamp(POLL_INTERVAL, state.repair.task_delay()),
     })
 }
 
@@ -322,14 +336,14 @@ fn begin_plan_if_due(
     // not wait for a whole interval.
     state.next_plan = now + plan_interval(state.status.moves_in_flight > 0, settings.interval);
 
-    let Some(input) = state.plan_input(&image, &soft.managers, settings, now).map(Arc::new) else {
+    let Some(input) = state.plan_input(&image, &soft.managers, settings, now) else {
         state.idle_input = None;
         state.status.failure = None;
         return state.status.obstacles.clear();
     };
     if state.idle_input.as_ref().is_some_and(|idle| input.is_like(idle)) {
         // Keep the newer input, so that the memory of the older image is freed.
-        state.idle_input = Some(input);
+        state.idle_input = Some(Arc::new(input));
         return;
     }
 
@@ -338,9 +352,13 @@ fn begin_plan_if_due(
             format!("{MAX_RUNNING_PLANS} earlier plans still run; restart this controller");
         return state.set_failure(Some(reason));
     }
-    let (job, result) = PlanJob::new(controller, input.clone());
-    state.running = Some(RunningPlan { input, since: now, result });
-    proposal.spawn(|| job.run());
+    let (running, job) = RunningPlan::new(controller, input, now, PlanContext::compute_moves);
+    state.running = Some(running);
+    let running_plans = controller.running_plans.clone();
+    proposal.spawn(move || {
+        job();
+        drop(running_plans);
+    });
 }
 
 /// Starts the moves of a plan that are still allowed, in steps.
@@ -376,16 +394,23 @@ fn start_moves(
     }
 
     let started: Vec<_> = progress.started.iter().map(|at| plan.moves[*at]).collect();
-    let event = BalancerEvent::for_moves(proposal.state(), &started);
+    record_moves(proposal, &started, plan.moves.len());
 
     let state = &mut proposal.soft_state_mut().balancer;
     state.status.moves_in_flight = state.recent_moves.in_flight_count();
-    state.status.dropped_move_count += (plan.moves.len() - started.len()) as u64;
-    for started in &started {
+    Ok(())
+}
+
+/// Counts and reports the moves that were started, out of `planned_count`.
+fn record_moves(proposal: &mut Proposal<'_>, started: &[Move], planned_count: usize) {
+    let event = BalancerEvent::for_moves(proposal.state(), started);
+
+    let state = &mut proposal.soft_state_mut().balancer;
+    state.status.dropped_move_count += (planned_count - started.len()) as u64;
+    for started in started {
         *state.status.started_moves.entry(started.reason.name()).or_default() += 1;
     }
     if let Some(event) = event {
         state.push_event(event);
     }
-    Ok(())
 }

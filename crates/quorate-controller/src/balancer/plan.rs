@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
 use quorate_metadata::balancing::{BalancerSettings, BrokerMark};
@@ -15,7 +15,7 @@ use quorate_placement::balancer::{
     BrokerAvailability, BrokerView, ClusterView, InvalidMove, Move, MoveChecker, MoveLimits,
     PartitionView, ShardView, TopicView,
 };
-use quorate_types::{NodeId, catch_panic};
+use quorate_types::{MonoTime, NodeId, catch_panic};
 
 use crate::partitions::placement_rules::describe_broker;
 use crate::shards::ReportedLoads;
@@ -65,72 +65,73 @@ pub(super) struct CheckedPlan {
     pub obstacles: Vec<String>,
 }
 
-/// A plan to compute. The job calls the balancer and the placer, so [run](Self::run) it on a thread
-/// that nothing waits for.
-pub(super) struct PlanJob {
-    input: Arc<PlanInput>,
-    plugins: Plugins,
+/// What a job needs of its controller.
+pub(super) struct PlanContext {
+    pub plugins: Plugins,
     node: NodeId,
     static_configs: BTreeMap<String, String>,
-    result: Sender<Result<CheckedPlan, String>>,
-    _running: Arc<()>,
 }
 
-impl PlanJob {
+/// A plan that the driver computes from the input `I`, and whose result is a `P`.
+#[derive(Debug)]
+pub(super) struct RunningPlan<I, P> {
+    pub input: Arc<I>,
+    pub since: MonoTime,
+    pub(super) result: Receiver<Result<P, String>>,
+}
+
+impl<I: Send + Sync + 'static, P: Send + 'static> RunningPlan<I, P> {
+    /// Also returns the job. The job calls the user's plugins, so run it on a thread that nothing
+    /// waits for. A panic fails the plan.
     pub(super) fn new(
         controller: &QuorumController,
-        input: Arc<PlanInput>,
-    ) -> (PlanJob, Receiver<Result<CheckedPlan, String>>) {
+        input: I,
+        now: MonoTime,
+        compute: fn(&PlanContext, &I) -> P,
+    ) -> (RunningPlan<I, P>, impl FnOnce() + Send + use<I, P>) {
         let config = controller.config();
-        let (result, receiver) = mpsc::channel();
-        let job = PlanJob {
-            input,
+        let context = PlanContext {
             plugins: config.plugins.clone(),
             node: controller.node_id,
             static_configs: config.static_configs.clone(),
-            result,
-            _running: controller.running_plans.clone(),
         };
-        (job, receiver)
+        let input = Arc::new(input);
+        let (sender, result) = mpsc::channel();
+
+        let running = RunningPlan { input: input.clone(), since: now, result };
+        let job = move || {
+            let result = catch_panic(|| compute(&context, &input));
+
+            // The controller may have given up on this plan, or lost its leadership.
+            let _ = sender.send(result.map_err(|panic| shorten(&format!("it {panic}"))));
+        };
+        (running, job)
+    }
+}
+
+impl PlanContext {
+    pub(super) fn describe_topic<'a>(
+        &'a self,
+        image: &'a MetadataImage,
+        name: &'a str,
+    ) -> impl TopicDescriber {
+        describe_topic(image, name, &self.plugins, self.node, &self.static_configs)
     }
 
-    /// Computes the plan, and passes it to the controller. A panic fails the plan.
-    pub(super) fn run(self) {
-        let result =
-            catch_panic(|| self.compute()).map_err(|panic| shorten(&format!("it {panic}")));
-
-        // The controller may have given up on this plan, or lost its leadership.
-        let _ = self.result.send(result);
-    }
-
-    fn compute(&self) -> CheckedPlan {
-        let PlanInput { image, settings, conditions, .. } = &*self.input;
+    /// Asks the balancer for its moves, and checks them.
+    pub(super) fn compute_moves(&self, input: &PlanInput) -> CheckedPlan {
+        let PlanInput { image, settings, conditions, .. } = input;
 
         let topics = image.topics().iter().filter(|topic| match topic.is_single_owner() {
             true => !image.is_being_deleted(topic.id()),
             false => conditions.has_partitions,
         });
-        let topics: Vec<_> = topics
-            .map(|topic| {
-                (
-                    topic,
-                    describe_topic(
-                        image,
-                        topic.name(),
-                        &self.plugins,
-                        self.node,
-                        &self.static_configs,
-                    ),
-                )
-            })
-            .collect();
+        let topics: Vec<_> =
+            topics.map(|topic| (topic, self.describe_topic(image, topic.name()))).collect();
 
-        let brokers: Vec<_> =
-            image.brokers().map(|broker| self.input.broker_view(broker)).collect();
-        let mut topics: Vec<_> = topics
-            .iter()
-            .map(|(topic, describer)| self.input.topic_view(*topic, describer))
-            .collect();
+        let brokers: Vec<_> = image.brokers().map(|broker| input.broker_view(broker)).collect();
+        let mut topics: Vec<_> =
+            topics.iter().map(|(topic, describer)| input.topic_view(*topic, describer)).collect();
 
         let draining =
             brokers.iter().filter(|view| view.state.is_leaving()).map(|view| view.broker.id);
@@ -181,12 +182,9 @@ impl PlanJob {
 impl PlanInput {
     /// Whether a balancer would decide the same as for an earlier input.
     pub(super) fn is_like(&self, earlier: &PlanInput) -> bool {
-        let delta = Delta::new(earlier.image.clone(), self.image.clone());
-        let sections = [ImageSection::Cluster, ImageSection::Topics, ImageSection::Configs];
-
         self.conditions == earlier.conditions
             && self.loads.change_count() == earlier.loads.change_count()
-            && !sections.into_iter().any(|section| delta.has_changed(section))
+            && has_same_layout(&earlier.image, &self.image)
     }
 
     fn broker_view(&self, registered: &BrokerRegistration) -> BrokerView {
@@ -245,7 +243,14 @@ impl PlanInput {
     }
 }
 
+/// Whether two images have the same brokers, partitions and configurations.
+pub(super) fn has_same_layout(earlier: &MetadataImage, later: &MetadataImage) -> bool {
+    let delta = Delta::new(earlier.clone(), later.clone());
+    let sections = [ImageSection::Cluster, ImageSection::Topics, ImageSection::Configs];
+    !sections.into_iter().any(|section| delta.has_changed(section))
+}
+
 /// A user's text, on one line of a limited length.
-fn shorten(text: &str) -> String {
+pub(super) fn shorten(text: &str) -> String {
     text.chars().take(MAX_TEXT_CHARS).map(|ch| if ch.is_control() { ' ' } else { ch }).collect()
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_metadata::MetadataImage;
 use quorate_placement::balancer::Move;
+use quorate_types::NodeId;
 
 /// The maximum number of moves that an event lists. Further moves are only counted.
 const MAX_EXAMPLES: usize = 8;
@@ -34,6 +35,114 @@ pub struct BalancerStatus {
     pub failure: Option<String>,
     /// Explanations of what the last plan has left undone, and why. They can contain topic names.
     pub obstacles: Vec<String>,
+    /// The repair of replicas.
+    pub repair: RepairStatus,
+}
+
+/// How far the replicas of dead and draining brokers have moved. All fields are empty while the
+/// [repair is off](quorate_metadata::balancing::BalancerSettings::replace_after).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RepairStatus {
+    /// The dead and the draining brokers that still have replicas.
+    pub leaving_brokers: Vec<NodeId>,
+    /// The number of replicas on those brokers.
+    pub remaining_replicas: usize,
+    /// The fenced brokers that make up an outage, in which no broker is declared dead. Empty if
+    /// there is no outage.
+    pub outage: Vec<NodeId>,
+    /// The number of new replicas that are catching up.
+    pub copy_count: usize,
+    /// How long this active controller has waited for the oldest of them.
+    pub oldest_copy_age: Option<Duration>,
+    /// The partitions whose next replacement cannot begin, by the reason.
+    pub waiting: BTreeMap<WaitReason, WaitingPartitions>,
+    /// Why the repair has no current plan, for example because the placer hangs.
+    pub failure: Option<String>,
+}
+
+/// Why the repair of a partition waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum WaitReason {
+    /// The partition has no leader to copy from.
+    NoLeader,
+    /// Each broker has a replica of the partition, is marked, cordoned or dead, or would add a
+    /// violation of the placer's rules.
+    NoReceiver,
+    /// The placer has panicked.
+    PlacerFailed,
+    /// The best receiver is down, but not dead.
+    ReceiverDown,
+    /// The best receiver makes as many copies as it may.
+    ReceiverBusy,
+    /// The balancer is paused.
+    Paused,
+}
+
+/// The partitions that wait for one reason.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WaitingPartitions {
+    /// The number of partitions.
+    pub count: usize,
+    /// The name of one partition, followed by details. The text can come from a user's placer.
+    pub example: String,
+}
+
+impl RepairStatus {
+    /// Sentences for an operator. They name topics only with `shows_names`.
+    pub fn describe(&self, shows_names: bool) -> Vec<String> {
+        let mut notes = Vec::new();
+        if !self.outage.is_empty() {
+            notes.push(format!(
+                "Brokers {} are down together, which looks like an outage, so none is declared dead. If a \
+                 broker is gone for good, run `quorate brokers drain ID` to replace its replicas.",
+                join_ids(&self.outage)
+            ));
+        }
+
+        if self.remaining_replicas > 0 {
+            let brokers = join_ids(&self.leaving_brokers);
+            let count = self.remaining_replicas;
+            notes.push(format!(
+                "{count} replica(s) remain on the dead or draining broker(s) {brokers}."
+            ));
+        }
+        if let Some(age) = self.oldest_copy_age {
+            let count = self.copy_count;
+            notes.push(format!(
+                "{count} replica(s) are being copied, the oldest for {} s.",
+                age.as_secs()
+            ));
+        }
+
+        for (reason, WaitingPartitions { count, example }) in &self.waiting {
+            let example = example.trim_end_matches([' ', '.']);
+            let example =
+                if shows_names { format!(" For example, {example}.") } else { String::new() };
+            notes.push(format!("The repair of {count} partition(s) waits for {reason}.{example}"));
+        }
+        notes
+    }
+}
+
+/// What the partition waits for.
+impl fmt::Display for WaitReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            WaitReason::NoLeader => "a leader",
+            WaitReason::NoReceiver => "another broker that has no mark and that the placer allows",
+            WaitReason::PlacerFailed => "a placer that does not panic",
+            WaitReason::ReceiverDown => "a receiver that is down",
+            WaitReason::ReceiverBusy => "a receiver that is busy",
+            WaitReason::Paused => "`quorate brokers resume`",
+        })
+    }
+}
+
+fn join_ids(ids: &[NodeId]) -> String {
+    ids.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// What the balancer has done, or cannot do.
@@ -56,6 +165,16 @@ pub enum BalancerEvent {
     PlanFailed {
         /// The reason.
         reason: String,
+    },
+    /// Brokers have been down for so long that their replicas are replaced.
+    BrokersDead {
+        /// The brokers.
+        brokers: Vec<NodeId>,
+    },
+    /// The last replicas have left dead or draining brokers.
+    BrokersEmptied {
+        /// The brokers.
+        brokers: Vec<NodeId>,
     },
 }
 
@@ -93,6 +212,16 @@ impl fmt::Display for BalancerEvent {
                 write!(f, "the balancer leaves something undone: {}", obstacles.join(" "))
             }
             BalancerEvent::PlanFailed { reason } => write!(f, "the balancer has failed: {reason}"),
+            BalancerEvent::BrokersDead { brokers } => {
+                write!(
+                    f,
+                    "broker(s) {} declared dead; their replicas are replaced",
+                    join_ids(brokers)
+                )
+            }
+            BalancerEvent::BrokersEmptied { brokers } => {
+                write!(f, "all replicas have left broker(s) {}", join_ids(brokers))
+            }
         }
     }
 }

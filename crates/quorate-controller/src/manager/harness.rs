@@ -7,16 +7,25 @@ use std::time::Duration;
 
 use quorate_engine::{CommandError, EngineError, SingleNode};
 use quorate_metadata::authorizer::Principal;
-use quorate_metadata::balancing::format_labels;
+use quorate_metadata::balancing::{BrokerMark, MARK_CONFIG, format_labels};
 use quorate_metadata::shards::ShardPhase;
-use quorate_metadata::{Features, InvalidRecord, MetadataImage, PartitionId, ProgramLevelError};
+use quorate_metadata::{
+    ConfigKind, Features, InvalidRecord, MetadataImage, PartitionId, ProgramLevelError,
+};
 use quorate_protocol::extensions::{
     BrokerLabels, Extension, ShardLoad, ShardLoads, ShardReport, ShardReports, WorkerLabel,
     WorkerRegistration,
 };
+use quorate_protocol::messages::alter_partition::{
+    BrokerState, RequestPartitionData, RequestTopicData,
+};
 use quorate_protocol::messages::broker_registration::{Feature, Listener};
+use quorate_protocol::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig,
+};
 use quorate_protocol::messages::{
-    BrokerHeartbeatRequest, BrokerRegistrationRequest, Request, Response, UnregisterBrokerRequest,
+    AlterPartitionRequest, BrokerHeartbeatRequest, BrokerRegistrationRequest,
+    IncrementalAlterConfigsRequest, Request, Response, UnregisterBrokerRequest,
     UpdateFeaturesRequest,
 };
 use quorate_types::{NodeId, Offset, Rng};
@@ -185,11 +194,52 @@ impl<M: Manager> ManagerHarness<M> {
         }
     }
 
-    /// Lets `time` pass while the balancer plans and the workers [follow](Self::run_workers) at
-    /// once. Returns the number of moves that the balancer has started.
+    /// Lets the unfenced replicas of all pending reassignments catch up, so that their leaders add
+    /// them to the ISRs. This completes each reassignment that has a leader and waits for no fenced
+    /// broker.
+    pub fn complete_moves(&mut self) {
+        let image = self.image().clone();
+        for (id, partition) in image.topics().reassigning() {
+            let leader = partition.leader.and_then(|leader| image.broker(leader));
+            let Some(leader) = leader.filter(|leader| leader.worker.is_none()) else {
+                continue;
+            };
+
+            let brokers = partition.replicas.iter().filter_map(|node| image.broker(*node));
+            let isr = brokers.filter(|broker| broker.is_active()).map(|broker| BrokerState {
+                broker_id: broker.id.0,
+                broker_epoch: broker.epoch.0,
+                ..Default::default()
+            });
+            let partitions = vec![RequestPartitionData {
+                partition_index: id.index,
+                leader_epoch: partition.leader_epoch.0,
+                partition_epoch: partition.partition_epoch.0,
+                new_isr_with_epochs: isr.collect(),
+                ..Default::default()
+            }];
+            let request = AlterPartitionRequest {
+                broker_id: leader.id.0,
+                broker_epoch: leader.epoch.0,
+                topics: vec![RequestTopicData {
+                    topic_id: id.topic.0,
+                    partitions,
+                    ..Default::default()
+                }],
+                ..Default::default()
+            };
+            self.execute(request).expect("no plugin can fail a change of the ISR");
+        }
+    }
+
+    /// Lets `time` pass while the balancer plans, and the [workers](Self::run_workers) and the
+    /// [new replicas](Self::complete_moves) follow at once. Returns the number of moves that the
+    /// balancer has started.
     ///
     /// The balancer plans once a second, and fills a new worker after three seconds, so ten seconds
-    /// are enough for most tests.
+    /// are enough for most tests. To test your placer through the death of a broker, set
+    /// [`ControllerConfig::replace_after`], [fence](Self::fence_broker) the broker, and add that
+    /// delay to `time`.
     pub fn run_balancer(&mut self, time: Duration) -> u64 {
         let started =
             |harness: &Self| harness.balancer_status().started_moves.values().sum::<u64>();
@@ -199,6 +249,7 @@ impl<M: Manager> ManagerHarness<M> {
         while self.node.now() < end {
             self.run_workers();
             self.advance_time(BALANCER_STEP.min(end.since(self.node.now())));
+            self.complete_moves();
         }
         self.run_workers();
         started(self) - before
@@ -285,6 +336,24 @@ impl<M: Manager> ManagerHarness<M> {
     /// If there is no such broker.
     pub fn fence_broker(&mut self, id: NodeId) {
         self.send_heartbeat(id, true, Vec::new());
+    }
+
+    /// Marks a broker or worker as `quorate brokers drain` and `demote` do. `None` removes the
+    /// mark.
+    ///
+    /// # Panics
+    /// If there is no such broker.
+    pub fn mark_broker(&mut self, id: NodeId, mark: Option<BrokerMark>) {
+        let value = mark.map(|mark| mark.name().to_owned());
+        let resources = vec![AlterConfigsResource {
+            resource_type: ConfigKind::BROKER.0,
+            resource_name: id.to_string(),
+            configs: vec![AlterableConfig::set_or_delete(MARK_CONFIG, value)],
+            ..Default::default()
+        }];
+        let response =
+            self.execute(IncrementalAlterConfigsRequest { resources, ..Default::default() });
+        assert_eq!(self.image().broker_mark(id), mark, "broker {id} was not marked: {response:?}");
     }
 
     /// Unfences a broker. The broker does not rejoin the ISRs, since nothing is replicated here.

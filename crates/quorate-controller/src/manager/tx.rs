@@ -493,7 +493,8 @@ impl Tx<'_> {
     }
 
     /// Marks a broker as draining. The balancer moves its shards and leaderships away. Its replicas
-    /// are moved by [`reassign`](Self::reassign) or `quorate rebalance`.
+    /// move too if the [repair](crate::ControllerConfig::replace_after) is on. Otherwise move them
+    /// with [`reassign`](Self::reassign) or `quorate rebalance`.
     ///
     /// # Errors
     /// If the broker is not registered.

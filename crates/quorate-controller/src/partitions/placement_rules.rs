@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use quorate_engine::Proposal;
 use quorate_metadata::balancing::BrokerMark;
-use quorate_metadata::{MetadataImage, PartitionId};
+use quorate_metadata::{MetadataImage, NodeList, PartitionId};
 use quorate_placement::{
     PlacementSpec, ReplicaPlacer, RuleViolations, TopicDescriber, UsableBroker,
 };
@@ -72,13 +72,14 @@ pub(crate) fn check_rules_of_new_partitions<C: ControllerContext>(
     partitions: &[NewPartition],
 ) -> Result<(), ApiError> {
     let described = TopicToPlace::new(controller, proposal.state(), topic, new_configs);
-    let Some(mut rules) = Rules::new(proposal.image(), placer, &described) else {
+    let mut rules = Rules::new(proposal.image(), placer);
+    if !rules.has_rules(&described) {
         return Ok(());
-    };
+    }
 
     for (index, partition) in (start..).zip(partitions) {
-        let violations =
-            rules.check(&partition.replicas.iter().copied().map(NodeId).collect::<Vec<_>>());
+        let violations = rules
+            .check(&described, &partition.replicas.iter().copied().map(NodeId).collect::<Vec<_>>());
         if violations.count > 0 {
             let message = format!(
                 "The manual partition assignment for partition {index} violates a placement rule: {}",
@@ -101,12 +102,13 @@ pub(crate) fn check_rules_of_move<C: ControllerContext>(
     target: &[NodeId],
 ) -> Result<(), ApiError> {
     let described = TopicToPlace::existing(controller, proposal.state(), id.topic);
-    let Some(mut rules) = Rules::new(proposal.image(), controller.placer(), &described) else {
+    let mut rules = Rules::new(proposal.image(), controller.placer());
+    if !rules.has_rules(&described) {
         return Ok(());
-    };
+    }
 
-    let after = rules.check(target);
-    let is_worse = after.count > 0 && after.count > rules.check(current).count;
+    let after = rules.check(&described, target);
+    let is_worse = after.count > 0 && after.count > rules.check(&described, current).count;
     proposal.spend_budget(2 * PLACER_CALL_BUDGET);
 
     if is_worse {
@@ -116,30 +118,61 @@ pub(crate) fn check_rules_of_move<C: ControllerContext>(
     Ok(())
 }
 
-/// The rules of a placer for one topic. Each broker is looked up only once.
-struct Rules<'a> {
+/// The rules of a placer. Each broker is looked up only once.
+pub(crate) struct Rules<'a> {
     image: &'a MetadataImage,
     placer: &'a dyn ReplicaPlacer,
-    topic: &'a dyn TopicDescriber,
     brokers: BTreeMap<NodeId, UsableBroker>,
 }
 
 impl<'a> Rules<'a> {
-    /// `None` if the placer has no rules for the topic.
-    fn new(
-        image: &'a MetadataImage,
-        placer: &'a dyn ReplicaPlacer,
-        topic: &'a dyn TopicDescriber,
-    ) -> Option<Rules<'a>> {
-        placer.check_rules(topic, &[])?;
-        Some(Rules { image, placer, topic, brokers: BTreeMap::new() })
+    pub(crate) fn new(image: &'a MetadataImage, placer: &'a dyn ReplicaPlacer) -> Rules<'a> {
+        Rules { image, placer, brokers: BTreeMap::new() }
     }
 
-    fn check(&mut self, replicas: &[NodeId]) -> RuleViolations {
+    pub(crate) fn has_rules(&self, topic: &dyn TopicDescriber) -> bool {
+        self.placer.check_rules(topic, &[]).is_some()
+    }
+
+    pub(crate) fn is_registered(&self, id: NodeId) -> bool {
+        self.image.broker(id).is_some()
+    }
+
+    /// Counts no violation for an unregistered broker. Its labels are gone, so it would seem to
+    /// violate rules, and a replacement that really violates those rules would look no worse.
+    pub(crate) fn check_registered(
+        &mut self,
+        topic: &dyn TopicDescriber,
+        replicas: &[NodeId],
+    ) -> RuleViolations {
+        let registered: NodeList =
+            replicas.iter().copied().filter(|id| self.is_registered(*id)).collect();
+        let mut violations = self.check(topic, &registered);
+        if violations.count == 0 || registered.len() == replicas.len() {
+            return violations;
+        }
+
+        // Leaving the broker out can violate a rule too, such as "at least two regions". So the
+        // broker is also tried in failure domains of its own.
+        let known = registered.iter().filter_map(|id| self.brokers.get(id));
+        let names: Vec<String> = known.flat_map(|broker| broker.labels.keys().cloned()).collect();
+        for id in replicas.iter().filter(|id| !registered.contains(id)) {
+            let own = format!("unregistered-{id}");
+            let stand_in = UsableBroker::new(id.0, Some(&own));
+            self.brokers.insert(
+                *id,
+                names.iter().fold(stand_in, |broker, name| broker.with_label(name, &own)),
+            );
+        }
+        violations.count = violations.count.min(self.check(topic, replicas).count);
+        violations
+    }
+
+    fn check(&mut self, topic: &dyn TopicDescriber, replicas: &[NodeId]) -> RuleViolations {
         for id in replicas {
             self.brokers.entry(*id).or_insert_with(|| describe_broker(self.image, *id).0);
         }
         let brokers: Vec<_> = replicas.iter().filter_map(|id| self.brokers.get(id)).collect();
-        self.placer.check_rules(self.topic, &brokers).unwrap_or_default()
+        self.placer.check_rules(topic, &brokers).unwrap_or_default()
     }
 }

@@ -75,8 +75,6 @@ impl<F: Fn(&str, Option<&str>) -> Option<String>> TopicDescriber for TopicToPlac
     }
 
     fn replicas(&self, partition: i32) -> Option<Vec<NodeId>> {
-        let partition = self.existing_topic?.partition(partition)?;
-        let stays = |node: &&NodeId| !partition.removing.contains(node);
-        Some(partition.replicas.iter().filter(stays).copied().collect())
+        Some(self.existing_topic?.partition(partition)?.target_replicas().to_vec())
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_metadata::authorizer::AuthorizerConfig;
+use quorate_metadata::balancing::REPAIR_TIMES;
 use quorate_metadata::{Features, ProgramLevels};
 use quorate_protocol::records::VersionedRecord;
 use quorate_types::{Secret, VersionRange};
@@ -73,6 +74,14 @@ pub struct ControllerConfig {
     /// `quorate.unclean.recovery.timeout.ms`: how long an election that compares the logs of a
     /// partition waits for replicas that are down.
     pub unclean_recovery_timeout: Duration,
+    /// Switches the repair of replicas on: a broker that is down for this long counts as dead, and
+    /// the controller moves the replicas off dead and draining brokers. From one second to one day.
+    ///
+    /// The active controller stores this delay as `quorate.balancer.replace.after.ms` whenever that
+    /// key is absent, and only the stored value counts. So an operator switches the repair off by
+    /// setting the key to 0, and a later change of this field has no effect until the key is
+    /// deleted.
+    pub replace_after: Option<Duration>,
     /// `controller.quota.window.num` × `controller.quota.window.size.seconds`: the time for which
     /// an unused `controller_mutation_rate` accumulates.
     pub mutation_quota_window: Duration,
@@ -120,6 +129,7 @@ impl ControllerConfig {
             leader_imbalance_check_interval: Some(Duration::from_secs(300)),
             unclean_election_interval: Duration::from_secs(300),
             unclean_recovery_timeout: DEFAULT_RECOVERY_TIMEOUT,
+            replace_after: None,
             mutation_quota_window: Duration::from_secs(11),
             authorizer: None,
             delegation_tokens: None,
@@ -130,12 +140,13 @@ impl ControllerConfig {
         }
     }
 
-    /// Checks that no interval or timeout is zero, except where zero means never. A full node
-    /// refuses to start with such a value, and any other controller refuses to become active.
+    /// Checks that no interval or timeout is zero, except where zero means never, and that
+    /// [`replace_after`](Self::replace_after) is in its range. A full node
+    /// refuses to start with an invalid value, and any other controller refuses to become active.
     ///
     /// # Errors
-    /// The first field that is below one millisecond.
-    pub fn validate(&self) -> Result<(), IntervalTooShort> {
+    /// The first invalid field.
+    pub fn validate(&self) -> Result<(), InvalidInterval> {
         let tokens = self.delegation_tokens.as_ref();
         let intervals = [
             ("broker_session_timeout", Some(self.broker_session_timeout)),
@@ -150,8 +161,15 @@ impl ControllerConfig {
 
         for (field, interval) in intervals {
             if interval.is_some_and(|interval| interval.as_millis() == 0) {
-                return Err(IntervalTooShort { field });
+                return Err(InvalidInterval { field, expected: "at least 1 ms" });
             }
+        }
+
+        if self
+            .replace_after
+            .is_some_and(|delay| !delay.is_zero() && !REPAIR_TIMES.contains(&delay))
+        {
+            return Err(InvalidInterval { field: "replace_after", expected: "from 1 s to 1 day" });
         }
         Ok(())
     }
@@ -200,11 +218,13 @@ impl ControllerConfig {
 
 /// The error of [`ControllerConfig::validate`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("ControllerConfig::{field} must be at least 1 ms")]
+#[error("ControllerConfig::{field} must be {expected}")]
 #[non_exhaustive]
-pub struct IntervalTooShort {
+pub struct InvalidInterval {
     /// The name of the field.
     pub field: &'static str,
+    /// The valid values, such as `at least 1 ms`.
+    pub expected: &'static str,
 }
 
 /// The settings of delegation tokens.

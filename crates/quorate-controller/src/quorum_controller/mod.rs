@@ -388,12 +388,13 @@ impl CommandHandler for QuorumController {
     fn on_record_appended(
         &self,
         soft: &mut ControllerSoftState,
-        _state: &MetadataImage,
+        state: &MetadataImage,
         record: &VersionedRecord,
         _at: Offset,
         now: MonoTime,
     ) {
         soft.managers.on_record_appended(record, now);
+        soft.balancer.on_record_appended(state, &record.data);
 
         let token_secrets = &mut soft.token_secrets;
         match &record.data {

@@ -30,7 +30,7 @@ pub enum ControllerTask {
     WriteNoOp,
     /// Gives unowned shards to workers, and completes the deletion of their topics.
     MaintainShards,
-    /// Begins a plan of the balancer, or starts its moves.
+    /// Begins a plan of the balancer or of the repair of replicas, or starts its moves.
     Balance,
     /// Finalizes the feature for tables as soon as all nodes support it.
     EnableTables,

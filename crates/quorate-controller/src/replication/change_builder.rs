@@ -198,12 +198,8 @@ impl<'a> PartitionChangeBuilder<'a> {
             return;
         }
 
-        // A replica that stays and is down does not hold up the move of another replica, as in
-        // Kafka 4.4. But if more replicas are removed than added, the ISR would lose members
-        // without a replacement.
-        let is_shrinking = self.target_adding.len() < self.target_removing.len();
-        let awaited = if is_shrinking { &replicas } else { &*self.target_adding };
-        if awaited.iter().all(|node| isr.contains(node)) {
+        let required = required_in_isr(&replicas, &self.target_adding, &self.target_removing);
+        if required.iter().all(|node| isr.contains(node)) {
             self.target_isr = isr;
             self.target_replicas = Cow::Owned(replicas);
             self.target_removing = Cow::default();
@@ -406,6 +402,25 @@ impl<'a> PartitionChangeBuilder<'a> {
             record.adding_replicas = Some(node_ids_to_wire(&self.target_adding));
         }
     }
+}
+
+/// The replicas that must be in sync before a reassignment to `target` completes.
+fn required_in_isr<'a>(
+    target: &'a [NodeId],
+    adding: &'a [NodeId],
+    removing: &[NodeId],
+) -> &'a [NodeId] {
+    // A replica that stays and is down does not hold up the move of another replica, as in
+    // Kafka 4.4. But if more replicas are removed than added, the ISR would lose members
+    // without a replacement.
+    if adding.len() < removing.len() { target } else { adding }
+}
+
+/// The replicas that the partition's reassignment waits for.
+pub(crate) fn awaited_replicas(partition: &Partition) -> NodeList {
+    let target = partition.target_replicas();
+    let required = required_in_isr(&target, &partition.adding, &partition.removing);
+    required.iter().copied().filter(|node| !partition.is_in_isr(*node)).collect()
 }
 
 /// The record that assigns the replica on `node` to `directory`; `None` if it is there already, or

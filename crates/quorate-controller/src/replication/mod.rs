@@ -68,6 +68,7 @@ mod topics;
 mod unclean_recovery;
 
 pub(crate) use assignment_senders::AssignmentSenders;
+pub(crate) use change_builder::awaited_replicas;
 pub(crate) use create_partitions::count_new_partitions;
 pub(crate) use elect_leaders::elect_leaders_error_response;
 pub(crate) use leader_and_isr::{IsrRemovalCursor, IsrRemovalReason};

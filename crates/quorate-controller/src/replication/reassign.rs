@@ -117,6 +117,43 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         Ok(())
     }
 
+    /// Moves a partition to `target`, in which another replica takes the place of `replaced`. The
+    /// caller has checked the target.
+    pub(crate) fn replace_replica(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        id: PartitionId,
+        before: &Partition,
+        replaced: NodeId,
+        target: &[NodeId],
+    ) -> Result<(), EarlyReturn> {
+        let Some(rules) = self.change_rules(proposal, id.topic) else {
+            return Ok(());
+        };
+        let (mut removing, mut adding) = removing_and_adding(before, target);
+
+        // An unfinished copy goes at once, or the replicas would grow with each attempt. A member
+        // of the ISR or the ELR has all committed records, so it stays until the completion.
+        let is_complete = before.is_in_isr(replaced) || before.is_in_elr(replaced);
+        if before.adding.contains(&replaced) && !is_complete {
+            removing.retain(|node| *node != replaced);
+        }
+
+        // If nothing is left to copy, this record would complete the reassignment, and could remove
+        // an in-sync replica although a target is out of sync. Without added replicas, the
+        // reassignment waits for all targets instead.
+        let is_in_sync = |node: &NodeId| before.is_in_isr(*node);
+        if adding.iter().all(is_in_sync) && removing.iter().any(is_in_sync) {
+            adding.clear();
+        }
+
+        let replicas = target.iter().chain(&removing).copied().collect();
+        let record = PartitionChangeBuilder::new(id, before)
+            .target_assignment(replicas, removing, adding)
+            .build(ActiveBrokers::from_proposal(proposal), &rules.with_election(Election::Online));
+        push_partition_change(proposal, record).map(drop)
+    }
+
     /// Pushes the record of a reassignment, if there is one, and the election that it makes
     /// possible. Returns whether a record was pushed.
     fn push_reassignment(
@@ -174,9 +211,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         let replicas = node_ids_from_wire(replicas);
         let mut change = change_reassignment(image, id, &before, &replicas, may_resize)?;
 
-        let stays = |node: &&NodeId| !before.removing.contains(node);
-        let current: NodeList = before.replicas.iter().filter(stays).copied().collect();
-        check_rules_of_move(self.controller, proposal, id, &current, &replicas)?;
+        check_rules_of_move(self.controller, proposal, id, &before.target_replicas(), &replicas)?;
 
         // A move must not lose records, even if the topic allows unclean elections.
         let active = ActiveBrokers::from_proposal(proposal);
@@ -235,12 +270,19 @@ fn change_reassignment<'a>(
 ) -> Result<PartitionChangeBuilder<'a>, ApiError> {
     check_replica_assignment(image, target, &before.replicas, None)?;
 
-    let size = before.replicas.iter().filter(|node| !before.removing.contains(node)).count();
+    let size = before.target_replicas().len();
     if !may_resize && size != target.len() {
         let message = format!("The replication factor is changed from {size} to {}", target.len());
         return Err(ApiError::new(ErrorCode::InvalidReplicationFactor, message));
     }
 
+    let (removing, adding) = removing_and_adding(before, target);
+    let replicas = target.iter().chain(&removing).copied().collect();
+    Ok(PartitionChangeBuilder::new(id, before).target_assignment(replicas, removing, adding))
+}
+
+/// The replicas that a move to `target` removes, and those that it adds.
+fn removing_and_adding(before: &Partition, target: &[NodeId]) -> (NodeList, NodeList) {
     // A replica that an earlier reassignment is adding may not have caught up, so it still counts
     // as added.
     let joins = |node: &&NodeId| !before.has_replica(**node) || before.adding.contains(node);
@@ -249,9 +291,7 @@ fn change_reassignment<'a>(
         before.replicas.iter().filter(|node| !target.contains(node)).copied().collect();
     adding.sort_unstable();
     removing.sort_unstable();
-
-    let replicas = target.iter().chain(&removing).copied().collect();
-    Ok(PartitionChangeBuilder::new(id, before).target_assignment(replicas, removing, adding))
+    (removing, adding)
 }
 
 /// Handles ListPartitionReassignments, for the named partitions or for all. The request is

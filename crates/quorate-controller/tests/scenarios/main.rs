@@ -34,6 +34,7 @@ mod properties;
 mod quotas_and_scram;
 mod reassignment;
 mod recorded_logs;
+mod repair;
 mod scripted_workers;
 mod shards;
 mod shutdown;

@@ -199,6 +199,11 @@ impl Topics {
         self.indexes.broker_counts(broker)
     }
 
+    /// The brokers and workers that have a replica or a shard, whether they are registered or not.
+    pub fn replica_holders(&self) -> impl Iterator<Item = NodeId> {
+        self.indexes.replica_holders()
+    }
+
     /// A topic whose name equals `name`, or differs only in `.` and `_`, so that the metrics of
     /// both topics would collide.
     pub fn find_name_collision(&self, name: &str) -> Option<&Arc<str>> {

@@ -122,6 +122,11 @@ impl Partition {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
 
+    /// The replicas that the partition has once its pending reassignment, if any, is complete.
+    pub fn target_replicas(&self) -> NodeList {
+        self.replicas.iter().copied().filter(|node| !self.removing.contains(node)).collect()
+    }
+
     /// Whether the broker has a replica.
     pub fn has_replica(&self, broker: NodeId) -> bool {
         self.replicas.contains(&broker)

@@ -171,6 +171,11 @@ impl TopicIndexes {
         self.brokers.get(broker_key(broker)).map(counts).unwrap_or_default()
     }
 
+    pub(super) fn replica_holders(&self) -> impl Iterator<Item = NodeId> {
+        let holders = self.brokers.iter_from(0).filter(|(_, shares)| shares.replicas.len() > 0);
+        holders.map(|(key, _)| NodeId(key.cast_signed()))
+    }
+
     pub(super) fn are_all_in_sync(&self) -> bool {
         self.brokers
             .iter_from(0)

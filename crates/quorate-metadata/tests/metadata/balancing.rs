@@ -14,7 +14,7 @@ fn each_key_accepts_only_its_own_values_at_its_own_level() {
     let longest_labels = format!("a={}", "b".repeat(4094));
     let too_long_labels = format!("{longest_labels}b");
     let one = Some(NodeId(1));
-    let cases: [(_, _, &[&str], &[&str]); 8] = [
+    let cases: [(_, _, &[&str], &[&str]); 11] = [
         (
             one,
             LABELS_CONFIG,
@@ -32,6 +32,14 @@ fn each_key_accepts_only_its_own_values_at_its_own_level() {
         (None, PAUSED_CONFIG, &["TRUE", "false"], &["1"]),
         (None, "quorate.balancer.interval.ms", &["10", "86400000"], &["9", "86400001"]),
         (None, "quorate.balancer.moves.max", &["1", "10000"], &["0", "10001"]),
+        (
+            None,
+            "quorate.balancer.replace.after.ms",
+            &["0", "1000", "86400000"],
+            &["999", "86400001", "-1"],
+        ),
+        (None, "quorate.balancer.copy.timeout.ms", &["1000", "86400000"], &["0", "999"]),
+        (None, "quorate.balancer.receiver.copies.max", &["1"], &["0"]),
         (None, "quorate.balancer.unknown", &[], &["1"]),
     ];
 

@@ -91,6 +91,9 @@ pub enum MoveReason {
     Load,
     /// The preferred leader is in sync again.
     PreferredLeader,
+    /// The controller replaces a replica on a dead or draining broker, or a copy that has stalled.
+    /// A balancer cannot make such a move.
+    Repair,
 }
 
 impl MoveReason {
@@ -101,6 +104,7 @@ impl MoveReason {
             MoveReason::Rule => "rule",
             MoveReason::Load => "load",
             MoveReason::PreferredLeader => "preferred_leader",
+            MoveReason::Repair => "repair",
         }
     }
 }
