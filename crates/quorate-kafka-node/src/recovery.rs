@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use quorate_engine::ReplicatedState;
 use quorate_metadata::__private::recovery_lease_wait_record;
+use quorate_metadata::balancing::REPLACE_AFTER_CONFIG;
 use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{
     ConfigKind, Features, MetadataImage, MetadataStateMachine, Partition, PartitionId,
@@ -27,8 +28,8 @@ use quorate_node::recovery::{RecoveryMargins, RecoveryPlan, SourceSummary};
 use quorate_node::replica::{Codec, CodecError};
 use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::records::{
-    FeatureLevelRecord, MetadataRecord, PartitionRecord, ProducerIdsRecord, RegisterBrokerRecord,
-    RemoveTopicRecord, TopicRecord, UnregisterBrokerRecord, VersionedRecord,
+    ConfigRecord, FeatureLevelRecord, MetadataRecord, PartitionRecord, ProducerIdsRecord,
+    RegisterBrokerRecord, RemoveTopicRecord, TopicRecord, UnregisterBrokerRecord, VersionedRecord,
 };
 use quorate_storage::{LogFiles, LogSource, RecoveredVote, StorageError};
 use quorate_types::{NodeId, Offset, RecoveryPoint, TopicId, VoterSet};
@@ -94,8 +95,26 @@ pub fn recovered_snapshot(
     recovery.raise_producer_ids(replaced)?;
     recovery.take_all_shards(replaced)?;
 
+    // The recovered ISRs may be stale. A repair could then copy from a replica that lacks records,
+    // and remove the one that has them.
+    if stored_repair_delay(image, replaced).is_some() {
+        let (name, value) = (REPLACE_AFTER_CONFIG.to_owned(), Some("0".to_owned()));
+        let resource_type = ConfigKind::BROKER.0;
+        recovery.apply(ConfigRecord { resource_type, name, value, ..Default::default() })?;
+    }
+
     let header = plan.snapshot_header(voters);
     KafkaCodec::snapshot_content(recovery.image, &header, plan.point.start, plan.time)
+}
+
+/// The value of `quorate.balancer.replace.after.ms` in the sources, which [`recovered_snapshot`]
+/// sets to 0.
+pub fn stored_repair_delay<'a>(
+    image: &'a MetadataImage,
+    replaced: Option<&'a MetadataImage>,
+) -> Option<&'a str> {
+    let stored = |image: &'a MetadataImage| image.configs().cluster_config(REPLACE_AFTER_CONFIG);
+    stored(image).or(replaced.and_then(stored))
 }
 
 /// Raises the program level in the metadata of a source. The lost records may have finalized a

@@ -23,12 +23,15 @@ use clap::Args;
 use quorate::__private::rehearse_recovery;
 use quorate::client::ConnectionConfig;
 use quorate::metadata::MetadataImage;
+use quorate::metadata::balancing::REPLACE_AFTER_CONFIG;
 use quorate::metadata::shards::RESERVED_TABLE_PREFIX;
 use quorate::settings::{ControllerSettings, SecuritySettings, parse_address, voter_at};
 use quorate::storage::vfs::{OsVfs, Vfs};
 use quorate::storage::{MetaProperties, file_names};
 use quorate::types::{Address, DirectoryId, Voter, VoterSet, WallTime};
-use quorate_kafka_node::recovery::{find_conflicts, raise_program_level, recovered_snapshot};
+use quorate_kafka_node::recovery::{
+    find_conflicts, raise_program_level, recovered_snapshot, stored_repair_delay,
+};
 use quorate_node::recovery::{RecoveryPlan, check_target, write_directory};
 use quorate_runtime::{Clock, os_seeded_rng};
 
@@ -129,6 +132,15 @@ impl Recover {
             &plan,
             has_manager,
         ));
+        let delay = stored_repair_delay(&images.chosen, images.replaced.as_ref());
+        if let Some(delay) =
+            delay.and_then(|delay| delay.trim().parse::<u32>().ok()).filter(|ms| *ms > 0)
+        {
+            output::print_report(format_args!(
+                "The repair of replicas is switched off, because the recovered ISRs may be stale. When all brokers\n\
+                 follow the recovered log, run `quorate configs --cluster --set {REPLACE_AFTER_CONFIG}={delay}`."
+            ));
+        }
         output::print_progress(report::owner_of_files_text(&controller.metadata_log_dir));
         Ok(true)
     }

@@ -398,3 +398,25 @@ fn a_drain_names_a_moving_partition_without_a_leader_and_leaves_it_alone() {
     assert!(code == 1 && text.contains("keeps t-0: there is no leader"), "{text}");
     assert_eq!(cluster.replicas("t"), before);
 }
+
+#[test]
+fn a_continuous_run_waits_for_the_controllers_repair_and_a_drain_overrides_an_outage() {
+    let mut cluster = EmbeddedBrokers::start(Plugins::default(), &[2, 3, 4]);
+    cluster.succeed("topics create orders -p 6 -r 3");
+    cluster.succeed("configs --cluster --set quorate.balancer.replace.after.ms=3600000");
+    cluster.crash_broker(3);
+    cluster.crash_broker(4);
+    let health = |cluster: &EmbeddedBrokers| cluster.run("health").1;
+    assert!(wait_until(|| health(&cluster).contains("Brokers 3, 4 are down together")));
+
+    cluster.start_broker(5);
+    cluster.start_broker(6);
+    let _run = cluster.start_continuous("--controllers --replace-after 1 --max-down-brokers 2");
+    cluster.wait_for_output("waiting for the controller");
+
+    for id in [3, 4] {
+        assert_eq!(cluster.image().drain_progress(NodeId(id)).replicas, 6);
+        cluster.succeed(&format!("brokers drain {id}"));
+    }
+    cluster.wait_for_counts([(2, 6), (3, 0), (4, 0), (5, 6), (6, 6)]);
+}

@@ -12,6 +12,7 @@ use quorate::broker::replicas::{
 };
 use quorate::controller::manager::{Manager, TopicSpec, Tx};
 use quorate::controller::{ApiError, Plugins};
+use quorate::metadata::balancing::REPLACE_AFTER_CONFIG;
 use quorate::metadata::{PartitionId, Table};
 use quorate::placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, TopicDescriber, UsableBroker,
@@ -237,6 +238,42 @@ fn a_managers_cluster_is_recovered_from_a_backup_and_its_worker_keeps_newer_repl
         status.is_ok_and(|it: serde_json::Value| it["voters"].as_array().unwrap().len() == 3)
     }));
     program.backup();
+}
+
+#[test]
+fn a_recovery_switches_the_repair_off_although_the_program_configures_it() {
+    let program = Program::new();
+    let start = || {
+        let mut spec = program.controller_spec(1);
+        spec.config.replace_after = Some(Duration::from_secs(90));
+        program.runtime.spawn(spec.start())
+    };
+    let delay = |node: &RunningController| {
+        Some(node.metadata()?.image.configs().cluster_config(REPLACE_AFTER_CONFIG)?.to_owned())
+    };
+
+    let starting = start();
+    let others = program.start_controllers(&[2, 3]);
+    let first = program.wait_for(starting).unwrap().unwrap();
+    let set = format!("{REPLACE_AFTER_CONFIG}=90000");
+    program.quorate(&[
+        "configs",
+        "--cluster",
+        "--set",
+        &set,
+        "--bootstrap-controller",
+        &program.addresses(),
+    ]);
+    program.backup();
+    drop((first, others));
+    program.remove(&["data-1", "data-2", "data-3"]);
+
+    let output = program.recover(1, &["backup"]);
+    assert!(output.contains(&format!("run `quorate configs --cluster --set {set}`")), "{output}");
+    let controller = program.wait_for(start()).unwrap().unwrap();
+    let _worker = program.start_worker("worker");
+    program.create("later");
+    assert_eq!(delay(&controller).unwrap(), "0");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use quorate_controller::BalancerStatus;
 use quorate_metadata::MetadataImage;
-use quorate_metadata::balancing::{BrokerMark, PAUSED_CONFIG};
+use quorate_metadata::balancing::{BrokerMark, PAUSED_CONFIG, REPLACE_AFTER_CONFIG};
 use quorate_types::NodeId;
 
 use super::{MAX_EXAMPLES, Problem, ProblemKind, format_count};
@@ -10,7 +10,7 @@ use super::{MAX_EXAMPLES, Problem, ProblemKind, format_count};
 /// The problem of a balancer whose last plan has failed. The reason can name topics, so the problem
 /// includes the reason only with `shows_names`.
 pub fn balancer_problem(status: &BalancerStatus, shows_names: bool) -> Option<Problem> {
-    let reason = status.failure.as_ref()?;
+    let reason = status.failure.as_ref().or(status.repair.failure.as_ref())?;
     let summary = "The last plan of the balancer has failed";
     Some(Problem {
         detail: shows_names.then(|| reason.clone()),
@@ -46,6 +46,7 @@ pub fn balancer_notes(
         let shards = format_count(status.moves_in_flight, "shard", "shards");
         notes.push(format!("The balancer is moving {shards}."));
     }
+    notes.extend(status.repair.describe(shows_names));
     if shows_names {
         notes.extend(status.obstacles.iter().map(|obstacle| format!("Balancer: {obstacle}")));
     } else if !status.obstacles.is_empty() {
@@ -61,6 +62,12 @@ fn mark_note(image: &MetadataImage, id: NodeId, mark: BrokerMark) -> String {
     let is_worker = image.worker(id).is_some();
     let node = if is_worker { "Worker" } else { "Broker" };
     let shards = format_count(counts.replicas, "shard", "shards");
+    let hint = match image.balancer_settings().replace_after {
+        Some(_) => String::new(),
+        None => format!(
+            "; `quorate rebalance` moves replicas, or the controller if {REPLACE_AFTER_CONFIG} is set"
+        ),
+    };
 
     match mark {
         BrokerMark::Drain if counts.replicas == 0 => {
@@ -70,7 +77,7 @@ fn mark_note(image: &MetadataImage, id: NodeId, mark: BrokerMark) -> String {
             format!("Worker {id} is draining, and has {shards} left.")
         }
         BrokerMark::Drain => format!(
-            "Broker {id} is draining, and has {} left; `quorate rebalance` moves replicas.",
+            "Broker {id} is draining, and has {} left{hint}.",
             format_count(counts.replicas, "replica", "replicas")
         ),
         BrokerMark::Demote if is_worker => format!("Worker {id} is demoted, and has {shards}."),

@@ -22,8 +22,9 @@ impl AdminClient {
     /// replicas, and is assigned no new ones. The mark stays until [`restore`](Self::restore), also
     /// if the node restarts.
     ///
-    /// The controller then moves the leaderships and the shards. The replicas of a broker move only
-    /// while `quorate rebalance` runs.
+    /// The controller then moves the leaderships and the shards. It also moves the replicas of a
+    /// broker if `quorate.balancer.replace.after.ms` is set. Otherwise they move only while
+    /// `quorate rebalance` runs.
     /// [`drain_progress`](quorate_metadata::MetadataImage::drain_progress) shows what is left.
     ///
     /// # Errors

@@ -1,8 +1,8 @@
 //! `quorate brokers drain` and `demote`: sets a mark, and follows the metadata until the broker has
 //! given up its work.
 //!
-//! The command only watches. The controller moves leaders and shards, and `quorate rebalance` moves
-//! replicas.
+//! The command only watches. The controller moves leaders and shards. It moves replicas too if its
+//! repair is on, and otherwise `quorate rebalance` does.
 
 use std::collections::BTreeMap;
 
@@ -26,6 +26,7 @@ pub struct Mark {
     #[arg(value_parser = clap::value_parser!(i32).range(0..))]
     id: i32,
     /// Mark the node and check that the move is possible, but do not wait for the move to finish.
+    /// If the controller moves the replicas, `quorate health` says whether they can move.
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
@@ -75,6 +76,16 @@ fn announce_mark(
     let is_worker = image.worker(id).is_some();
     let moves_replicas =
         !is_worker && mark == BrokerMark::Drain && image.drain_progress(id).replicas > 0;
+
+    // The planner of `rebalance` has other rules than the controller. For example, it refuses to
+    // move anything in an outage, in which a drain is the operator's override.
+    if moves_replicas && image.balancer_settings().replace_after.is_some() {
+        output::print_progress(
+            "the controller moves the replicas; whether all of them can move was not checked",
+        );
+        return Ok(());
+    }
+
     let obstacles = if is_worker {
         shard_obstacles(image, plugins, id)
     } else if moves_replicas {
@@ -155,6 +166,10 @@ fn awaited_work(
     }
 
     let progress = image.drain_progress(id);
+    if mark == BrokerMark::Drain && image.balancer_settings().replace_after.is_some() {
+        return (progress.moving == 0)
+            .then(|| "the controller; `quorate health` says why".to_owned());
+    }
     if mark == BrokerMark::Drain && progress.leaders == 0 && progress.moving == 0 {
         return Some("`quorate rebalance` to move them".to_owned());
     }

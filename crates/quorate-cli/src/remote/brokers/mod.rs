@@ -36,9 +36,10 @@ enum Command {
     Label(Label),
     /// Move everything off a broker or worker, and wait until the node can be stopped permanently.
     ///
-    /// The controller moves partition leadership and shards. To move a broker's replicas, also run
-    /// `quorate rebalance` with --continuous or --remove-brokers. The node stays marked for
-    /// draining if you interrupt this command.
+    /// The controller moves partition leadership and shards. It also moves a broker's replicas if
+    /// quorate.balancer.replace.after.ms is set. Otherwise run `quorate rebalance` with
+    /// --continuous or --remove-brokers. The node stays marked for draining if you interrupt this
+    /// command.
     Drain(Mark),
     /// Move partition leadership off a broker, or shards off a worker, and wait until none is left.
     ///

@@ -156,6 +156,9 @@ impl<'a> ContinuousRun<'a> {
         let decision = self.decide(&cluster);
         match &decision {
             Decision::Paused => self.report("paused; `quorate brokers resume` continues"),
+            Decision::WaitForController => self.report(
+                "waiting for the controller, which moves the replicas of down and draining brokers",
+            ),
             Decision::TooManyDown(down) => self.report(&format!(
                 "brokers {} are down, which is more than --max-down-brokers {}, so none is replaced. Check the \
                  network; if they are gone for good, run `quorate rebalance --remove-brokers {0} --execute`",
@@ -200,6 +203,7 @@ impl<'a> ContinuousRun<'a> {
         let holders = cluster.partitions.iter().flat_map(Partition::current_replicas);
         let observed = Observation {
             is_paused: cluster.is_paused(),
+            is_controller_repairing: cluster.is_controller_repairing(),
             down: holders.filter(|id| !cluster.brokers.contains_key(id)).collect(),
             draining: cluster.draining_brokers(),
         };

@@ -7,6 +7,7 @@
 //! | Condition | Decision | Reason |
 //! |---|---|---|
 //! | the balancer is paused | `Paused` | |
+//! | the controller's repair is on, and a down or draining broker has replicas | `WaitForController` | two planners would undo each other's moves |
 //! | more brokers are down than the limit | `TooManyDown` | that is a network fault, and copying would make it worse |
 //! | a broker is down, but not dead | `WaitForRestart` | a restart must move no replica |
 //! | else | `Balance`, without the dead brokers and the draining ones | |
@@ -47,6 +48,8 @@ pub struct DeciderConfig {
 #[derive(Debug, Clone, Default)]
 pub struct Observation {
     pub is_paused: bool,
+    /// Whether the controller moves the replicas of a broker that is down or draining.
+    pub is_controller_repairing: bool,
     /// The brokers that have replicas and do not run.
     pub down: BTreeSet<i32>,
     /// The brokers that are marked for a drain.
@@ -57,6 +60,7 @@ pub struct Observation {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     Paused,
+    WaitForController,
     TooManyDown(BTreeSet<i32>),
     WaitForRestart(BTreeSet<i32>),
     Balance { dead: BTreeSet<i32>, draining: BTreeSet<i32> },
@@ -90,7 +94,7 @@ impl Decider {
 
     /// Handles an observation.
     pub fn decide(&mut self, now: MonoTime, observed: Observation) -> Decision {
-        let Observation { is_paused, down, draining } = observed;
+        let Observation { is_paused, is_controller_repairing, down, draining } = observed;
         self.ejected_until.retain(|_, until| now < *until);
 
         let has_too_many = down.len() > self.config.down_brokers_max;
@@ -106,6 +110,8 @@ impl Decider {
 
         let decision = if is_paused {
             Decision::Paused
+        } else if is_controller_repairing {
+            Decision::WaitForController
         } else if has_too_many {
             Decision::TooManyDown(down)
         } else if !awaited.is_empty() {
@@ -251,6 +257,17 @@ mod tests {
             (0, observed(true), Paused),
             (60, observed(true), Paused),
             (70, observed(false), Decision::Balance { dead: [7].into(), draining: [5].into() }),
+        ];
+        check(1, &rows);
+    }
+
+    #[test]
+    fn nothing_is_planned_while_the_controller_repairs() {
+        let repairing = Observation { is_controller_repairing: true, ..down([7]) };
+        let rows = [
+            (0, repairing.clone(), Decision::WaitForController),
+            (600, repairing, Decision::WaitForController),
+            (610, down([]), replace([])),
         ];
         check(1, &rows);
     }

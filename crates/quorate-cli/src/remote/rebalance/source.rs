@@ -133,11 +133,10 @@ impl ClusterLayout {
         let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
         for topic in image.topics().iter().filter(|topic| !topic.is_single_owner()) {
             for (index, partition) in topic.partitions() {
-                let kept = partition.replicas.iter().filter(|id| !partition.removing.contains(id));
                 cluster.partitions.push(Partition {
                     topic: cluster.topics.len(),
                     index,
-                    replicas: kept.map(|id| id.0).collect(),
+                    replicas: ids(&partition.target_replicas()),
                     leader: NodeId::to_wire(partition.leader),
                     isr: ids(&partition.isr),
                     is_moving: !partition.adding.is_empty() || !partition.removing.is_empty(),
@@ -154,6 +153,14 @@ impl ClusterLayout {
     /// Whether an operator has paused the balancer.
     pub fn is_paused(&self) -> bool {
         self.image.as_ref().is_some_and(|image| image.balancer_settings().is_paused)
+    }
+
+    /// Whether the controller's repair is on, and a broker that is down or draining has replicas.
+    pub fn is_controller_repairing(&self) -> bool {
+        let is_leaving =
+            |id| !self.brokers.contains_key(&id) || self.mark(id) == Some(BrokerMark::Drain);
+        self.image.as_ref().is_some_and(|image| image.balancer_settings().replace_after.is_some())
+            && self.partitions.iter().flat_map(Partition::current_replicas).any(is_leaving)
     }
 
     /// The mark of a broker. A marked broker gets no replicas, and is not elected.

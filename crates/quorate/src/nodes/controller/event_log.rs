@@ -246,6 +246,12 @@ fn log_event(event: &KafkaEvent) {
         KafkaEvent::Balancer(BalancerEvent::PlanFailed { .. }) => {
             warn!(target: EVENTS, event = "balancer_failed", "{event}");
         }
+        KafkaEvent::Balancer(BalancerEvent::BrokersDead { .. }) => {
+            warn!(target: BROKERS, event = "brokers_dead", "{event}");
+        }
+        KafkaEvent::Balancer(BalancerEvent::BrokersEmptied { .. }) => {
+            info!(target: BROKERS, event = "brokers_emptied", "{event}");
+        }
         KafkaEvent::Balancer(_) => info!(target: EVENTS, event = "balancer_blocked", "{event}"),
 
         KafkaEvent::LoginFailed { listener, from, .. } => info!(
