@@ -99,6 +99,9 @@ struct Args {
     /// Let the seed choose settings that can lose writes, such as a minimum ISR of 1.
     #[arg(long)]
     unsafe_settings: bool,
+    /// Let brokers die for good and be drained, while the controller moves their replicas.
+    #[arg(long, conflicts_with = "disasters")]
+    repair: bool,
     /// Print the trace of each seed.
     #[arg(long)]
     trace: bool,
@@ -119,11 +122,13 @@ fn main() -> ExitCode {
     options.trace = args.trace;
     options.has_operator_errors = args.operator_errors;
     options.has_unsafe_settings = args.unsafe_settings;
+    options.has_repair = args.repair;
 
     let mut histories = 0;
     let mut violations = 0;
     let mut unclean = 0;
     let mut acknowledged = 0;
+    let mut replaced = 0;
     let mut lost = data::LostWrites::default();
     for seed in args.seed..args.seed.saturating_add(args.seeds) {
         let report = if args.disasters {
@@ -135,6 +140,7 @@ fn main() -> ExitCode {
         violations += u64::from(report.violation.is_some());
         unclean += u64::from(report.stats.unclean_elections > 0);
         acknowledged += report.stats.acknowledged;
+        replaced += report.stats.replaced_replicas;
         lost = lost + report.stats.lost;
 
         for line in &report.lines {
@@ -157,13 +163,14 @@ fn main() -> ExitCode {
             "violations": violations,
             "with_unclean_election": unclean,
             "acknowledged": acknowledged,
+            "replaced_replicas": replaced,
             "lost": lost,
         });
         println!("{summary}");
     } else {
         println!(
             "{histories} histories, {violations} violations, {unclean} with an unclean election, \
-             {acknowledged} acknowledged batches, {lost}"
+             {acknowledged} acknowledged batches, {replaced} replaced replicas, {lost}"
         );
     }
     ExitCode::from(u8::from(violations > 0))

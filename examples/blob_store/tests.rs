@@ -90,6 +90,18 @@ fn slow_no_fault_loses_an_acknowledged_blob_with_more_seeds() {
 }
 
 #[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_no_repair_loses_an_acknowledged_blob() {
+    let mut options = RunOptions::default();
+    options.has_repair = true;
+    for seed in 1..=2 {
+        let report = data::run::<Simulated>(seed, options);
+        assert!(report.violation.is_none(), "{report}");
+        assert!(report.stats.replaced_replicas > 0 && report.stats.lost.total() == 0, "{report}");
+    }
+}
+
+#[test]
 #[ignore = "takes minutes, even with --profile simulation"]
 fn only_ambiguous_blobs_are_lost_in_2000_histories() {
     let mut lost = data::LostWrites::default();

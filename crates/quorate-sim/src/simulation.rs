@@ -3,7 +3,7 @@
 //! It does for nodes what the runtime does: it delivers frames, executes disk jobs and lets time
 //! pass. The invariants check all outputs. What runs on the machines is a [`SimulatedCluster`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
@@ -75,6 +75,8 @@ pub struct Simulation<C: SimulatedCluster> {
     /// Statistics of the events.
     pub counts: EventCounts,
     pub(crate) queue: EventQueue,
+    /// The machines that never start again.
+    pub(crate) dead_machines: BTreeSet<NodeId>,
     /// The machines whose bandwidth is limited.
     pub(crate) narrow_links: BTreeMap<NodeId, NarrowLink>,
     /// The machines that receive through one of those links, which several can share.
@@ -99,6 +101,7 @@ impl<C: SimulatedCluster> Simulation<C> {
             invariants: Invariants::new(cluster.fetch_timeout()),
             history,
             interruption: None,
+            dead_machines: BTreeSet::new(),
             counts: EventCounts::default(),
             queue: EventQueue::default(),
             narrow_links: BTreeMap::new(),
@@ -223,6 +226,10 @@ impl<C: SimulatedCluster> Simulation<C> {
     /// # Errors
     /// If the process does not start, or an invariant is violated.
     pub fn start(&mut self, id: NodeId) -> CheckResult {
+        if self.dead_machines.contains(&id) {
+            return Ok(());
+        }
+
         let now = self.clock(id);
         let Some(machine) = self.machines.get_mut(&id) else {
             return Ok(());

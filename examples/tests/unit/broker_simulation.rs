@@ -53,6 +53,30 @@ fn slow_histories_with_data_violate_no_invariant_with_more_seeds() {
     check_histories(16);
 }
 
+fn check_repairs(seeds: std::ops::RangeInclusive<u64>) {
+    let mut replaced = 0;
+    for seed in seeds.clone() {
+        let mut options = RunOptions::default();
+        options.has_repair = true;
+        options.has_unsafe_settings = seed.is_multiple_of(3);
+        let report = data::run::<SimulatedReplicas>(seed, options);
+        assert!(report.violation.is_none(), "{report}");
+        replaced += report.stats.replaced_replicas;
+    }
+    assert!(replaced >= seeds.count() as u64);
+}
+
+#[test]
+fn a_history_with_deaths_and_drains_violates_no_invariant() {
+    check_repairs(1..=1);
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_histories_with_deaths_and_drains_violate_no_invariant() {
+    check_repairs(2..=4);
+}
+
 /// The seeds are among those whose controllers fence crashed brokers. They run until both live and
 /// dead brokers were fenced.
 fn check_crash_fencings(min_seeds: usize) {

@@ -1,6 +1,6 @@
 //! What the runtime and the user's tasks do for a broker: its storage jobs and its fetches.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Wake, Waker};
@@ -42,6 +42,8 @@ pub(super) struct DataBroker<R: Replication> {
     /// Where the logs ended when they were last known to be durable, until the next process has
     /// opened them.
     closed_logs: BTreeMap<PartitionId, LogEnds>,
+    /// The partitions that have been moved off this broker, whose next log may rightly be empty.
+    moved: BTreeSet<PartitionId>,
     /// How far any process has trimmed, checkpointed or replaced each log.
     released_ends: BTreeMap<PartitionId, Offset>,
 }
@@ -97,6 +99,7 @@ impl<R: Replication> DataBroker<R> {
             process: None,
             stopped_cleanly: None,
             closed_logs: BTreeMap::new(),
+            moved: BTreeSet::new(),
             released_ends: BTreeMap::new(),
         }
     }
@@ -106,10 +109,21 @@ impl<R: Replication> DataBroker<R> {
         self.closed_logs.clear();
     }
 
+    pub(super) fn on_replica_moved(&mut self, id: PartitionId) {
+        self.moved.insert(id);
+    }
+
+    pub(super) fn on_replica_in_sync(&mut self, id: PartitionId) {
+        if self.moved.remove(&id) {
+            self.closed_logs.remove(&id);
+        }
+    }
+
     /// Deletes the files of all replicas. A replaced disk also lacks the mark of a clean stop.
     pub(super) fn erase_files(&mut self, config: &ReplicaStorageConfig, is_replaced: bool) {
         let stopped_cleanly = self.stopped_cleanly.filter(|_| !is_replaced);
-        *self = DataBroker { stopped_cleanly, ..DataBroker::new(config) };
+        let moved = std::mem::take(&mut self.moved);
+        *self = DataBroker { stopped_cleanly, moved, ..DataBroker::new(config) };
     }
 }
 
@@ -368,6 +382,7 @@ impl<R: Replication> DataSimulation<R> {
             if let Some(state) = self.brokers.get_mut(&broker)
                 && let Some(process) = &mut state.process
                 && !process.has_storage_fault
+                && !state.moved.contains(&id)
                 && R::with_replica(&mut process.storage, id, |replica| has_role(replica))
                     == Some(true)
                 && let Some(closed) = state.closed_logs.remove(&id)

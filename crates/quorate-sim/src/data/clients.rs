@@ -19,7 +19,7 @@ const PRODUCE_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// A producer. It sends a few writes at once, and retries each until it is acknowledged.
 pub(super) struct Producer {
-    partition: PartitionId,
+    pub(super) partition: PartitionId,
     next_write: ClientWrite,
     /// The writes without an acknowledgement, in order.
     writes: Vec<ClientWrite>,

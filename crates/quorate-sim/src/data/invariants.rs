@@ -24,6 +24,7 @@ const CLEAN_STOPS_MARKED: &str = "a clean stop is marked as clean";
 const CLEAN_ELECTIONS: &str = "no election is unclean after at most one unclean stop";
 const BELOW_HIGH_WATERMARK: &str = "consumers see nothing above the high watermark";
 const REPLICAS_AGREE: &str = "replicas agree below their high watermarks";
+const COPY_REMAINS: &str = "no repair removes the only copy of a committed record";
 const VALID_ENTRIES: &str = "a log consists of intact entries without gaps";
 
 /// The log of a replica in a running process.
@@ -94,6 +95,8 @@ struct PartitionHistory {
     /// The replicas whose directory in the metadata shows that their disk is new, until they are in
     /// sync again.
     replaced: BTreeSet<NodeId>,
+    /// The brokers from which a repair has ever removed the replica.
+    removed: BTreeSet<NodeId>,
     /// The replicas on inactive brokers or in offline directories.
     unavailable: BTreeSet<NodeId>,
     leaderless_since: Option<MonoTime>,
@@ -161,13 +164,56 @@ impl DataInvariants {
         }
     }
 
+    /// The controller has removed these replicas, and their brokers will delete them.
+    pub(super) fn check_removal(
+        &mut self,
+        id: PartitionId,
+        removed: &[NodeId],
+        after: &Partition,
+    ) -> CheckResult {
+        let history = self.partitions.entry(id).or_default();
+        let logs = &history.losses.logs;
+        let has = |write: &LoggedWrite, brokers: &[NodeId]| {
+            brokers
+                .iter()
+                .filter_map(|broker| logs.get(broker))
+                .any(|log| write.find_in(log).is_some())
+        };
+
+        // The controller cannot know yet that an in-sync replica has just lost its disk or its
+        // power.
+        let is_trusted = |node: &NodeId| !history.may_be_damaged(*node);
+        if history.losses.pending.is_empty()
+            && after.isr.iter().any(is_trusted)
+            && let Some(write) = history
+                .committed
+                .values()
+                .find(|write| has(write, removed) && !has(write, &after.isr))
+        {
+            return Err(violation(
+                COPY_REMAINS,
+                id,
+                format!("only {removed:?} had offset {}", write.offset),
+            ));
+        }
+
+        history.losses.logs.retain(|broker, _| !removed.contains(broker));
+        history.removed.extend(removed);
+        Ok(())
+    }
+
     /// Notes what a replica's disk holds at most.
     pub(super) fn remember_log(&mut self, id: PartitionId, log: &LogContents) {
         let writes = log.entries.iter().filter_map(|entry| {
             let write = (self.format.decode)(&entry.data)?;
             Some(LoggedWrite { offset: entry.offset, write, epoch: entry.epoch })
         });
-        self.partitions.entry(id).or_default().losses.logs.insert(log.broker, writes.collect());
+
+        // A broker keeps a removed replica open until it learns of the removal.
+        let history = self.partitions.entry(id).or_default();
+        if !history.removed.contains(&log.broker) || history.state.has_replica(log.broker) {
+            history.losses.logs.insert(log.broker, writes.collect());
+        }
     }
 
     /// A leader begins to serve. `logs` are the open logs of all replicas.

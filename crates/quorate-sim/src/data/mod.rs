@@ -28,6 +28,16 @@
 //! | A live broker is fenced as crashed only after false evidence, which a third of the seeds give. | at fencings |
 //! | After the faults all replicas are in sync, and each partition acknowledges a write. | at the end |
 //!
+//! With [`RunOptions::has_repair`](crate::RunOptions::has_repair), there are six brokers, of which
+//! up to two die for good, and the controller restores their replicas. An operator drains brokers
+//! and moves replicas meanwhile. These invariants take the place of the reassignments at the end:
+//!
+//! | Invariant | Checked |
+//! |---|---|
+//! | A replica is removed only when its replacement is in sync, unless it is an unfinished copy. | at each batch of the metadata |
+//! | No removal takes the only copy of a committed record, or shrinks the ISR while a remaining replica is out of sync. | the same |
+//! | After the faults, and a drain of the dead brokers that an outage names, each partition has three replicas in sync, unless it has no leader and a replica on a dead broker. | at the end |
+//!
 //! [`run_with_disaster`] also loses the quorum and recovers it.
 //!
 //! The invariants of Raft and of the metadata hold too. `examples/broker_simulation.rs` implements
@@ -46,6 +56,7 @@ mod invariants;
 mod losses;
 mod manager_workload;
 mod removals;
+mod repair;
 mod replication;
 mod run;
 mod settings;

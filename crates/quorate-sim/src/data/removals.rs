@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_metadata::PartitionId;
 use quorate_protocol::messages::alter_partition_reassignments::{
     ReassignablePartition, ReassignableTopic,
 };
@@ -75,18 +76,7 @@ impl<R: Replication> DataSimulation<R> {
     /// Returns when the metadata names these replicas. New replicas may still be copying.
     fn reassign(&mut self, replicas: &[NodeId]) -> CheckResult {
         self.nodes.note(None, || format!("an operator moves all partitions to {replicas:?}"));
-        let partitions = self.partitions.iter().map(|id| ReassignablePartition {
-            partition_index: id.index,
-            replicas: Some(replicas.iter().map(|replica| replica.0).collect()),
-            ..Default::default()
-        });
-        let topic = ReassignableTopic {
-            name: TOPIC.to_owned(),
-            partitions: partitions.collect(),
-            ..Default::default()
-        };
-        let request =
-            AlterPartitionReassignmentsRequest { topics: vec![topic], ..Default::default() };
+        let request = reassignment_request(&self.partitions, replicas);
 
         self.wait_until("partitions can be reassigned", |this| {
             let mut partitions =
@@ -117,4 +107,22 @@ impl<R: Replication> DataSimulation<R> {
         self.run_for(Duration::from_millis(1))?;
         self.react_to_nodes()
     }
+}
+
+pub(super) fn reassignment_request(
+    partitions: &[PartitionId],
+    replicas: &[NodeId],
+) -> AlterPartitionReassignmentsRequest {
+    let partitions = partitions.iter().map(|id| ReassignablePartition {
+        partition_index: id.index,
+        replicas: Some(replicas.iter().map(|replica| replica.0).collect()),
+        ..Default::default()
+    });
+    let topic = ReassignableTopic {
+        name: TOPIC.to_owned(),
+        partitions: partitions.collect(),
+        ..Default::default()
+    };
+
+    AlterPartitionReassignmentsRequest { topics: vec![topic], ..Default::default() }
 }

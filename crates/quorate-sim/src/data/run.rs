@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::manager_workload::{AnyWorkload, ManagerWorkload};
 use super::settings::DurabilitySettings;
 use super::simulation::{DataEvent, DataSimulation};
-use super::{Disaster, LostWrites, Replication};
+use super::{Disaster, LostWrites, Replication, repair};
 use crate::kafka::driver::{Run, Workload};
 use crate::kafka::faults::{BrokerFault, FaultMix};
 use crate::kafka::spec::ClusterSpec;
@@ -42,6 +42,8 @@ pub struct DataStats {
     pub unclean_elections: u64,
     /// How often a follower has installed a snapshot, or has begun at its leader's start.
     pub snapshots: u64,
+    /// With the repair: the number of replicas that have been replaced.
+    pub replaced_replicas: u64,
     /// The acknowledged writes that no election could have kept.
     pub lost: LostWrites,
 }
@@ -93,7 +95,12 @@ fn run_seed<R: Replication>(
 ) -> RunReport<DataStats> {
     let run = Run { seed, options };
     let mut rng = Rng::new(seed);
-    let mut spec = ClusterSpec { controller, ..random_spec(&mut rng) };
+    let has_repair = options.has_repair && workload.is_none() && disaster.is_none();
+    let broker_count = if has_repair { repair::BROKER_COUNT } else { 3 };
+    let mut spec = ClusterSpec { controller, ..random_spec(&mut rng, broker_count) };
+    if has_repair {
+        spec.controller.replace_after = Some(repair::REPLACE_AFTER);
+    }
     spec.has_forged_requests &= run.has_all_faults();
 
     let settings = if options.has_unsafe_settings {
@@ -107,11 +114,12 @@ fn run_seed<R: Replication>(
     let mut simulation = DataSimulation::<R>::new(run.new_nodes(spec, rng), settings);
     simulation.workload = workload;
     simulation.disaster = disaster;
+    simulation.has_repair = has_repair;
     run.drive(simulation)
 }
 
-fn random_spec(rng: &mut Rng) -> ClusterSpec {
-    let mut spec = ClusterSpec::random(rng, Some(3));
+fn random_spec(rng: &mut Rng, broker_count: usize) -> ClusterSpec {
+    let mut spec = ClusterSpec::random(rng, Some(broker_count));
     spec.clients.clear();
     spec.controllers.truncate(spec.initial_voter_count);
 
@@ -135,7 +143,7 @@ fn topic_config(name: &str, value: impl ToString) -> CreatableTopicConfig {
     }
 }
 
-/// A topic with a replica on each broker.
+/// A topic with three replicas.
 pub(super) fn create_topic_request(name: &str, num_partitions: i32) -> CreateTopicsRequest {
     let topic = CreatableTopic {
         name: name.to_owned(),
@@ -166,6 +174,9 @@ impl<R: Replication> Workload for DataSimulation<R> {
     }
 
     fn finish(&mut self, run: Run) -> CheckResult {
+        if self.has_repair {
+            self.finish_repair()?;
+        }
         self.wait_until_writable()?;
         if let Some(disaster) = self.disaster {
             self.run_disaster(disaster)?;
@@ -175,8 +186,9 @@ impl<R: Replication> Workload for DataSimulation<R> {
 
         self.compare_replicas()?;
 
-        // The settings and rules of a manager's controller may forbid removals.
-        let has_removals = self.workload.is_none();
+        // The settings and rules of a manager's controller may forbid removals. After a repair,
+        // some brokers are dead.
+        let has_removals = self.workload.is_none() && !self.has_repair;
         if has_removals {
             self.reassign_partitions()?;
             self.wait_until_writable()?;
@@ -192,7 +204,7 @@ impl<R: Replication> Workload for DataSimulation<R> {
         }
 
         // Elections rarely lose an applied entry, so random faults would not test a rebuild.
-        if !self.states.is_empty() {
+        if !self.states.is_empty() && !self.has_repair {
             self.lose_applied_entries()?;
             self.wait_until_writable()?;
             self.compare_replicas()?;
@@ -213,6 +225,7 @@ impl<R: Replication> Workload for DataSimulation<R> {
             leader_changes: self.invariants.leader_changes,
             unclean_elections: self.invariants.unclean_elections(),
             snapshots: self.snapshots,
+            replaced_replicas: self.replaced_replicas,
             lost: self.invariants.lost_writes(),
         };
         (self.nodes, stats)
@@ -256,6 +269,9 @@ impl<R: Replication> Workload for DataSimulation<R> {
         self.has_faults = true;
         self.check_all_logs()?;
         self.inject_manager_fault();
+        if self.has_repair {
+            self.inject_repair_event()?;
+        }
         self.force_election_at_random()
     }
 
@@ -293,10 +309,11 @@ impl<R: Replication> DataSimulation<R> {
         self.repair_storage()?;
         self.producers.iter_mut().for_each(|producer| producer.acknowledged = 0);
         self.wait_until("each producer gets an acknowledgement after the faults", |this| {
-            Ok(this
+            let mut awaited = this
                 .producers
                 .iter()
-                .all(|producer| producer.is_paused || producer.acknowledged > 0))
+                .filter(|producer| !this.waits_for_dead_broker(producer.partition));
+            Ok(awaited.all(|producer| producer.is_paused || producer.acknowledged > 0))
         })
     }
 
@@ -332,7 +349,9 @@ impl<R: Replication> DataSimulation<R> {
         ];
 
         self.wait_until("a topic can be created", |this| {
-            if this.image().brokers().filter(|broker| broker.is_active()).count() == 3 {
+            if this.image().brokers().filter(|broker| broker.is_active()).count()
+                == this.brokers.len()
+            {
                 this.nodes.send_to_controller(request.clone())?;
             }
             let Some(topic) = this.image().topics().by_name(TOPIC) else {
@@ -356,7 +375,7 @@ impl<R: Replication> DataSimulation<R> {
             let are_equal = logs
                 .iter()
                 .all(|log| log.entries == logs[0].entries && log.high_watermark > last_committed);
-            if isr_size != 3 || logs.len() != 3 || !are_equal {
+            if (isr_size != 3 || logs.len() != 3 || !are_equal) && !self.waits_for_dead_broker(id) {
                 return Ok(false);
             }
         }

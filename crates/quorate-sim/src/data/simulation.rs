@@ -74,6 +74,9 @@ pub(super) struct DataSimulation<R: Replication> {
     pub(super) invariants: DataInvariants,
     pub(super) workload: Option<Box<dyn AnyWorkload>>,
     pub(super) disaster: Option<Disaster>,
+    /// Whether the controller restores replicas.
+    pub(super) has_repair: bool,
+    pub(super) replaced_replicas: u64,
     /// The faults are ended after one in this many; never if it is zero.
     pub(super) repair_one_in: u64,
     /// Whether the next leader whose ISR grows is cut off before it learns of that.
@@ -112,6 +115,8 @@ impl<R: Replication> DataSimulation<R> {
             ),
             workload: None,
             disaster: None,
+            has_repair: false,
+            replaced_replicas: 0,
             repair_one_in: [2, 3, 0][nodes.rng.index(3)],
             is_expansion_hidden: false,
             lost_disks: 0,
@@ -156,7 +161,13 @@ impl<R: Replication> DataSimulation<R> {
 
         // The invariants learn of an unclean election before they see its effects.
         let committed_end = self.nodes.invariants.committed_log().end();
-        if std::mem::replace(&mut self.checked_end, committed_end) != committed_end {
+        let checked_end = std::mem::replace(&mut self.checked_end, committed_end);
+        if checked_end != committed_end {
+            if self.has_repair {
+                let images: Vec<_> =
+                    self.nodes.cluster.invariants.images_since(checked_end).cloned().collect();
+                images.windows(2).try_for_each(|pair| self.check_removals(&pair[0], &pair[1]))?;
+            }
             self.on_metadata_committed()?;
         }
 

@@ -40,6 +40,9 @@ pub struct RunOptions {
     /// default. These are any minimum ISR, no ELR, forced elections, a short timeout of unclean
     /// recoveries, and several lost disks.
     pub has_unsafe_settings: bool,
+    /// With data, but without a manager or a disaster: whether brokers die for good and are
+    /// drained, and the controller moves their replicas; off by default.
+    pub has_repair: bool,
 
     /// With shards: whether the run ends with the liveness phase, in which faults last and no
     /// operator helps; off by default. The phase takes about two and a half minutes of virtual
@@ -74,6 +77,7 @@ impl Default for RunOptions {
             has_operator_errors: false,
             broker_count: None,
             has_unsafe_settings: false,
+            has_repair: false,
             has_liveness_phase: false,
             has_common_cause_phase: false,
             has_slowness_phase: false,

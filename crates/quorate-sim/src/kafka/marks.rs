@@ -1,8 +1,10 @@
 //! The operator marks brokers and changes the balancer's settings, so that leaders and shards move
 //! during the faults.
 
+use quorate_controller::RepairStatus;
 use quorate_metadata::ConfigKind;
 use quorate_metadata::balancing::{BALANCER_CONFIG_PREFIX, BrokerMark, MARK_CONFIG};
+use quorate_node::io::Node;
 use quorate_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig,
 };
@@ -10,6 +12,7 @@ use quorate_protocol::messages::{IncrementalAlterConfigsRequest, Request};
 use quorate_types::{NodeId, Rng};
 
 use super::KafkaCluster;
+use super::process::KafkaProcess;
 use crate::simulation::Simulation;
 use crate::violation::CheckResult;
 
@@ -24,6 +27,17 @@ pub(super) fn has_marks(seed: u64) -> bool {
 }
 
 impl Simulation<KafkaCluster> {
+    /// What the active controller tells the operator about its repair of replicas.
+    pub(crate) fn repair_status(&self) -> RepairStatus {
+        let status = self.active_controller().and_then(|id| match &self.machines[&id].process {
+            Some(KafkaProcess::Controller(node)) => {
+                node.metrics(self.clock(id), Default::default())?.controller?.balancer
+            }
+            _ => None,
+        });
+        status.unwrap_or_default().repair
+    }
+
     /// Demotes or restores a random broker. None is drained, because the clients need all of them
     /// for new topics.
     pub(super) fn change_random_mark(&mut self) -> CheckResult {
@@ -51,9 +65,14 @@ pub(super) fn random_request(rng: &mut Rng, broker: NodeId, mark: BrokerMark) ->
 }
 
 /// The request that sets or removes a mark.
-#[cfg(feature = "shards")]
-pub(super) fn mark_request(broker: NodeId, mark: Option<BrokerMark>) -> Request {
+pub(crate) fn mark_request(broker: NodeId, mark: Option<BrokerMark>) -> Request {
     let resources = vec![mark_resource(broker, mark.map(BrokerMark::name))];
+    IncrementalAlterConfigsRequest { resources, ..Default::default() }.into()
+}
+
+/// The request that sets a configuration of the whole cluster.
+pub(crate) fn cluster_config_request(key: &str, value: &str) -> Request {
+    let resources = vec![resource(String::new(), [(key.to_owned(), Some(value))])];
     IncrementalAlterConfigsRequest { resources, ..Default::default() }.into()
 }
 

@@ -17,7 +17,7 @@ mod false_crashes;
 pub(crate) mod faults;
 mod forged_requests;
 mod invariants;
-mod marks;
+pub(crate) mod marks;
 mod metadata;
 mod node_configs;
 mod operator_errors;

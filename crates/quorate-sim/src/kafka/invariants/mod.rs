@@ -81,6 +81,11 @@ impl KafkaInvariants {
         self.committed.image()
     }
 
+    /// The committed metadata at `end`, and after each later batch.
+    pub(crate) fn images_since(&self, end: Offset) -> impl Iterator<Item = &MetadataImage> {
+        self.committed.images_since(end)
+    }
+
     /// The committed voter set of a dynamic quorum.
     pub fn committed_voters(&self) -> Option<&VoterSet> {
         self.committed.voters.as_ref()

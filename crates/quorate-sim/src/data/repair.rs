@@ -1,0 +1,257 @@
+//! Runs in which the controller restores replicas: brokers die for good, and an operator drains
+//! brokers and begins moves of their own, between the usual faults.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_metadata::balancing::{BrokerMark, PAUSED_CONFIG};
+use quorate_metadata::{MetadataImage, Partition, PartitionId};
+use quorate_protocol::messages::UnregisterBrokerRequest;
+use quorate_types::NodeId;
+
+use super::Replication;
+use super::invariants::violation;
+use super::removals::reassignment_request;
+use super::simulation::DataSimulation;
+use crate::kafka::driver::Workload;
+use crate::kafka::marks::{cluster_config_request, mark_request};
+use crate::violation::{CheckResult, InvariantViolation};
+
+/// Three brokers remain after two deaths and a drain.
+pub(super) const BROKER_COUNT: usize = 6;
+const MAX_DEATHS: usize = 2;
+pub(super) const REPLACE_AFTER: Duration = Duration::from_secs(1);
+
+const REPLACEMENT_FIRST: &str = "a replica is removed only when its replacement is in sync";
+const ISR_KEPT: &str = "a repair shrinks the ISR only if all remaining replicas are in sync";
+const RESTORED: &str = "each partition with a leader gets three replicas in sync";
+
+impl<R: Replication> DataSimulation<R> {
+    /// Adds one of the events that only these runs have, and sometimes lets the repair act on it.
+    pub(super) fn inject_repair_event(&mut self) -> CheckResult {
+        let id = self.partitions[self.nodes.rng.index(self.partitions.len())];
+        let partition = self.image().topics().partition(id).unwrap_or_default();
+        let holder = partition.replicas[self.nodes.rng.index(partition.replicas.len())];
+        let timeout = ["1000", "3000"][self.nodes.rng.index(2)];
+        self.nodes.send_to_controller(cluster_config_request(
+            "quorate.balancer.copy.timeout.ms",
+            timeout,
+        ))?;
+
+        match self.nodes.rng.index(8) {
+            0 | 1 => self.kill_for_good(holder),
+            2 => self.set_mark(holder, Some(BrokerMark::Drain))?,
+            3 => {
+                let broker = self.random_broker();
+                self.set_mark(broker, None)?;
+            }
+            4 => self.move_two_replicas(id, holder).map(drop)?,
+            5 => self.lose_added_replica(id)?,
+            6 => self.unregister_dead_broker()?,
+            _ => {}
+        }
+
+        if self.nodes.rng.one_in(2) {
+            let time = self.nodes.rng.duration(Duration::ZERO, REPLACE_AFTER * 4);
+            self.run_for(time)?;
+        }
+        Ok(())
+    }
+
+    fn kill_for_good(&mut self, broker: NodeId) {
+        if self.nodes.dead_machines.len() < MAX_DEATHS {
+            self.nodes.note(Some(broker), || "dies for good");
+            self.nodes.dead_machines.insert(broker);
+            self.nodes.kill(broker);
+        }
+    }
+
+    /// No election waits for an unregistered broker, so its disk counts among those that the run
+    /// loses.
+    fn unregister_dead_broker(&mut self) -> CheckResult {
+        let may_lose_disk = self.lost_disks < self.invariants.settings.max_lost_disks;
+        let Some(&broker) = self.nodes.dead_machines.first().filter(|_| may_lose_disk) else {
+            return Ok(());
+        };
+
+        self.lost_disks += 1;
+        self.nodes.note(None, || format!("the operator unregisters {broker}"));
+        self.nodes.send_to_controller(UnregisterBrokerRequest {
+            broker_id: broker.0,
+            ..Default::default()
+        })
+    }
+
+    fn set_mark(&mut self, broker: NodeId, mark: Option<BrokerMark>) -> CheckResult {
+        self.nodes.note(None, || format!("the operator marks {broker} with {mark:?}"));
+        self.nodes.send_to_controller(mark_request(broker, mark))
+    }
+
+    /// Moves all replicas but the one on `kept`. Returns the receivers.
+    fn move_two_replicas(
+        &mut self,
+        id: PartitionId,
+        kept: NodeId,
+    ) -> Result<Vec<NodeId>, InvariantViolation> {
+        let partition = self.image().topics().partition(id).unwrap_or_default();
+        let mut receivers = self.shuffled_brokers();
+        receivers.retain(|broker| !partition.has_replica(*broker));
+        receivers.truncate(2);
+
+        if let [first, second] = receivers[..] {
+            self.nodes.note(None, || {
+                format!("the operator moves partition {} to {kept}, {receivers:?}", id.index)
+            });
+            self.nodes.send_to_controller(reassignment_request(&[id], &[kept, first, second]))?;
+        }
+        Ok(receivers)
+    }
+
+    /// One receiver of a move catches up, and fails as the leader's last follower. So it enters the
+    /// ELR while the move still waits for the other receiver. An earlier fault can spoil a step.
+    fn lose_added_replica(&mut self, id: PartitionId) -> CheckResult {
+        self.heal()?;
+        let session_timeout = self.nodes.cluster.spec.session_timeout;
+        self.run_for(session_timeout)?;
+        let partition = self.image().topics().partition(id).unwrap_or_default();
+        let Some(leader) = partition.leader else {
+            return Ok(());
+        };
+        let [complete, blocked] = self.move_two_replicas(id, leader)?[..] else {
+            return Ok(());
+        };
+        self.nodes.net.block(blocked, leader);
+        self.run_for(session_timeout)?;
+
+        let followers = partition.replicas.iter().copied().filter(|node| *node != leader);
+        for broker in followers.chain([complete]) {
+            self.nodes.shut_down(broker)?;
+            self.run_for(session_timeout)?;
+        }
+        self.set_mark(complete, Some(BrokerMark::Drain))?;
+        self.run_for(REPLACE_AFTER * 2)
+    }
+
+    /// Checks the partitions from which one batch of the metadata has removed replicas.
+    pub(super) fn check_removals(
+        &mut self,
+        before: &MetadataImage,
+        after: &MetadataImage,
+    ) -> CheckResult {
+        for &dead in &self.nodes.dead_machines {
+            if before.broker(dead).is_some() && after.broker(dead).is_none() {
+                self.invariants.on_disk_lost(dead, false);
+            }
+        }
+
+        for id in self.partitions.clone() {
+            let Some((before, after)) =
+                before.topics().partition(id).zip(after.topics().partition(id))
+            else {
+                continue;
+            };
+            let removed: Vec<NodeId> =
+                before.replicas.iter().copied().filter(|node| !after.has_replica(*node)).collect();
+            for member in after.isr.iter().filter(|node| !before.is_in_isr(**node)) {
+                self.brokers.entry(*member).and_modify(|broker| broker.on_replica_in_sync(id));
+            }
+            if removed.is_empty() {
+                continue;
+            }
+
+            if let Some(invariant) = violated_by_removal(&before, &after, &removed) {
+                return Err(violation(invariant, id, format!("from {before:?} to {after:?}")));
+            }
+            self.read_logs(id)?.iter().for_each(|log| self.invariants.remember_log(id, log));
+            self.invariants.check_removal(id, &removed, &after)?;
+
+            self.replaced_replicas += removed.len() as u64;
+            for broker in removed {
+                self.brokers.entry(broker).and_modify(|broker| broker.on_replica_moved(id));
+            }
+        }
+        Ok(())
+    }
+
+    /// After the faults, the operator only drains one broker, and those that an outage names.
+    pub(super) fn finish_repair(&mut self) -> CheckResult {
+        self.repair_storage()?;
+        let drained = self.random_broker();
+        let mut leaving = self.nodes.dead_machines.clone();
+        leaving.insert(drained);
+
+        let mut marks: BTreeMap<_, _> = self.brokers.keys().map(|id| (*id, None)).collect();
+        marks.insert(drained, Some(BrokerMark::Drain));
+        let mut started_at = None;
+        self.wait_until(RESTORED, |this| {
+            // The other brokers may still be starting.
+            let named =
+                this.nodes.repair_status().outage.into_iter().filter(|id| leaving.contains(id));
+            marks.extend(named.map(|id| (id, Some(BrokerMark::Drain))));
+            for (broker, mark) in &marks {
+                if this.image().broker_mark(*broker) != *mark {
+                    this.set_mark(*broker, *mark)?;
+                }
+            }
+            if this.image().balancer_settings().is_paused {
+                this.nodes.send_to_controller(cluster_config_request(PAUSED_CONFIG, "false"))?;
+            }
+
+            let is_restored = |id: &PartitionId| {
+                let partition = this.image().topics().partition(*id).unwrap_or_default();
+                let stays = |node: &NodeId| partition.is_in_isr(*node) && !leaving.contains(node);
+                (partition.replicas.len() == 3 && partition.replicas.iter().all(stays))
+                    || this.waits_for_dead_broker(*id)
+            };
+
+            // A broker that has not started yet may be the next leader.
+            let is_active = |id| this.image().broker(id).is_some_and(|broker| broker.is_active());
+            let have_started =
+                marks.keys().all(|id| is_active(*id) != this.nodes.dead_machines.contains(id));
+            let has_waited =
+                this.nodes.now.since(*started_at.get_or_insert(this.nodes.now)) > REPLACE_AFTER * 2;
+            if !have_started {
+                started_at = None;
+            }
+            Ok(have_started && has_waited && this.partitions.iter().all(is_restored))
+        })
+    }
+
+    /// Whether the partition has no leader, and a dead broker may hold its best copy.
+    pub(super) fn waits_for_dead_broker(&self, id: PartitionId) -> bool {
+        let is_dead = |node: &NodeId| self.nodes.dead_machines.contains(node);
+        self.image().topics().partition(id).is_some_and(|partition| {
+            let mut complete = partition
+                .isr
+                .iter()
+                .chain(&partition.elr)
+                .filter(|node| !partition.is_presumed_empty(**node));
+            partition.leader.is_none()
+                && partition.replicas.iter().any(is_dead)
+                && complete.all(is_dead)
+        })
+    }
+}
+
+fn violated_by_removal(
+    before: &Partition,
+    after: &Partition,
+    removed: &[NodeId],
+) -> Option<&'static str> {
+    let is_unfinished_copy = |node: &NodeId| {
+        before.adding.contains(node) && !before.is_in_isr(*node) && !before.is_in_elr(*node)
+    };
+    let mut added = after
+        .replicas
+        .iter()
+        .filter(|node| before.adding.contains(node) || !before.has_replica(**node));
+    let is_complete = after.replicas.len() == 3 && added.all(|node| after.is_in_isr(*node));
+    if !is_complete && !removed.iter().all(is_unfinished_copy) {
+        return Some(REPLACEMENT_FIRST);
+    }
+
+    // As in Kafka, an operator's move of two replicas completes although the third is out of sync.
+    let is_operators = before.adding.len() > 1 && before.target_replicas() == after.replicas;
+    let has_shrunk = after.isr.len() < before.isr.len().min(after.replicas.len());
+    (has_shrunk && !is_operators).then_some(ISR_KEPT)
+}
