@@ -87,14 +87,17 @@ impl ReplicaStorage for Replicas {
 
         let path = directory.path().join(file_name(partition));
         match reason {
-            _ if !self.files.exists(&path) => Ok(()),
-            RemovalReason::Deleted | RemovalReason::Moved => self.files.remove(&path),
+            _ if !self.files.exists(&path) => return Ok(()),
+            RemovalReason::Deleted | RemovalReason::Moved => self.files.remove(&path)?,
             RemovalReason::Unknown => {
                 let stray = |number: u32| path.with_extension(format!("{number}-stray"));
                 let unused = (1..).find(|number| !self.files.exists(&stray(*number)));
-                self.files.rename(&path, &stray(unused.unwrap_or_default()))
+                self.files.rename(&path, &stray(unused.unwrap_or_default()))?;
             }
         }
+
+        // After a power failure, the old log must not take the place of a newer one.
+        self.files.sync_dir(directory.path())
     }
 
     fn close(&mut self, directory: &ReplicaDirectory) -> io::Result<()> {

@@ -6,10 +6,11 @@ use quorate::broker::replicas::conformance::check_replica_storage;
 use quorate::controller::manager::{Manager, TopicSpec, Tx};
 use quorate::controller::{ApiError, ControllerConfig, Plugins};
 use quorate::metadata::{MetadataImage, Table};
-use quorate::protocol::messages::CreateTopicsRequest;
 use quorate::protocol::messages::create_topics::CreatableTopic;
+use quorate::protocol::messages::delete_topics::DeleteTopicState;
+use quorate::protocol::messages::{CreateTopicsRequest, DeleteTopicsRequest};
 use quorate::storage::vfs::{Crash, MemVfs, replace_file};
-use quorate::types::Rng;
+use quorate::types::{NodeId, Rng};
 use quorate_sim::kafka::SourceDisk;
 use quorate_sim::kafka::test_cluster::{STORAGE_DIRECTORY, TestCluster, broker};
 use quorate_sim::{CheckResult, InvariantViolation};
@@ -229,9 +230,10 @@ fn a_topic_that_a_backup_lacks_is_set_aside_and_logged() {
     assert!(format!("{:?}", cluster.events(broker(1))).contains("are set aside"));
 }
 
-#[test]
-fn a_damaged_partition_is_offline_until_the_next_start_repairs_it() {
-    const MINUTE: std::time::Duration = std::time::Duration::from_secs(60);
+const MINUTE: std::time::Duration = std::time::Duration::from_secs(60);
+
+/// A broker with the two partitions of `orders`, its files, and the active controller.
+fn cluster_with_orders() -> (TestCluster, Arc<MemVfs>, NodeId) {
     let mut cluster = TestCluster::formatted(1, 1);
     let files = Arc::new(MemVfs::new());
     files.create_dir_all(STORAGE_DIRECTORY.as_ref()).unwrap();
@@ -248,6 +250,29 @@ fn a_damaged_partition_is_offline_until_the_next_start_repairs_it() {
     let create = CreateTopicsRequest { topics: vec![orders], ..Default::default() };
     cluster.call(active, &create.into()).unwrap();
     cluster.run_for(MINUTE);
+    (cluster, files, active)
+}
+
+/// Otherwise the old log could take the place of a newer one, and win an election with its outdated
+/// entries.
+#[test]
+fn a_removed_replica_does_not_return_after_a_power_failure() {
+    let (mut cluster, files, active) = cluster_with_orders();
+    let topic = cluster.image(active).unwrap().topics().by_name("orders").unwrap().id();
+    let file = PathBuf::from(format!("{STORAGE_DIRECTORY}/topic-{topic}-0.records"));
+    replace_file(&*files, &file, b"").unwrap();
+
+    let topics = vec![DeleteTopicState { name: None, topic_id: topic.0, ..Default::default() }];
+    let request = DeleteTopicsRequest { topics, timeout_ms: 1000, ..Default::default() };
+    cluster.call(active, &request.into()).unwrap();
+    assert!(cluster.run_until(MINUTE, |_| !files.exists(&file)));
+    files.crash(Crash::LoseUnsynced);
+    assert!(!files.exists(&file));
+}
+
+#[test]
+fn a_damaged_partition_is_offline_until_the_next_start_repairs_it() {
+    let (mut cluster, files, active) = cluster_with_orders();
     let topic = cluster.image(active).unwrap().topics().by_name("orders").unwrap().id();
     let have_leaders = |cluster: &TestCluster| {
         let topics = cluster.image(active).unwrap().topics();

@@ -58,6 +58,10 @@ pub trait ReplicaStorage: Send {
     /// broker can call this method for a replica that has failed or was never assigned. Afterwards,
     /// [`recover`](Self::recover) must not return the replica.
     ///
+    /// Make the removal durable before you create the partition's next log, for example by syncing
+    /// the directory. Otherwise a power failure can bring the old log back in place of the new one,
+    /// and its outdated entries can win an election.
+    ///
     /// # Errors
     /// If the directory cannot be used.
     fn remove(
