@@ -93,6 +93,8 @@ async fn run_controller(id: NodeId, directory: PathBuf, controllers: &str) -> an
     spec.config.plugins = plugins();
     spec.config.broker_session_timeout = Duration::from_secs(2);
     spec.config.broker_heartbeat_interval = Duration::from_millis(500);
+    // A real store waits for longer than the restart of a machine takes.
+    spec.config.replace_after = Some(Duration::from_secs(10));
     let controller = spec.start().await?;
 
     wait_for_stop(controller.stopped()).await?;

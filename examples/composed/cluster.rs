@@ -31,6 +31,7 @@ pub struct Cluster {
     /// The committed metadata, as any observer of the log sees it.
     pub image: MetadataImage,
     loader: Loader,
+    rng: Rng,
 }
 
 impl Cluster {
@@ -43,7 +44,12 @@ impl Cluster {
 
         let controllers = Controllers::start(seed)?;
         let image = MetadataImage::default();
-        Ok(Cluster { now, controllers, brokers, image, loader: Loader::new(Default::default()) })
+        let loader = Loader::new(Default::default());
+        Ok(Cluster { now, controllers, brokers, image, loader, rng })
+    }
+
+    pub fn add_broker(&mut self, id: i32, disk: &str) {
+        self.brokers.insert(id, BrokerNode::start(NodeId(id), disk, self.now, &mut self.rng));
     }
 
     pub fn run_for(&mut self, seconds: u64) -> anyhow::Result<()> {

@@ -74,5 +74,11 @@ fn run(seed: u64) -> anyhow::Result<()> {
     leaving.broker.handle(cluster.now, BrokerInput::BeginControlledShutdown);
     cluster.run_for(5)?;
     ensure!(cluster.brokers[&12].broker.lifecycle().state() == BrokerState::ShuttingDown);
-    cluster.check_isrs(&[11, 13])
+    cluster.check_isrs(&[11, 13])?;
+
+    println!("Broker 12 never returns. The controller restores its replicas on the new broker 15.");
+    cluster.brokers.remove(&12);
+    cluster.add_broker(15, "ssd");
+    cluster.run_for(35)?;
+    cluster.check_isrs(&[11, 13, 15])
 }

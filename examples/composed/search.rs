@@ -1,5 +1,7 @@
 //! Everything that is particular to this controller: a placer, a manager, and their composition.
 
+use std::time::Duration;
+
 use quorate_controller::manager::{Manager, TopicSpec, Tx};
 use quorate_controller::{ApiError, ControllerConfig, Plugins};
 use quorate_metadata::Table;
@@ -30,7 +32,8 @@ impl ReplicaPlacer for SsdOnly {
             .map_err(|error| error.among("brokers with SSDs"))
     }
 
-    /// The controller refuses manual assignments and reassignments that violate these rules.
+    /// The controller refuses manual assignments and reassignments that violate these rules, and
+    /// obeys them when it replaces the replicas of a dead broker.
     fn check_rules(
         &self,
         _: &dyn TopicDescriber,
@@ -76,5 +79,6 @@ pub fn config() -> ControllerConfig {
     let plugins = Plugins::default().with_placer(SsdOnly).with_manager(Search);
     let mut config = ControllerConfig::new(plugins);
     config.default_replication_factor = 3;
+    config.replace_after = Some(Duration::from_secs(30));
     config
 }

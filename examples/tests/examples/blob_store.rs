@@ -28,6 +28,9 @@ mod store;
 /// The only data node without an SSD.
 const HDD: i32 = 15;
 
+/// A node with an SSD that joins the nodes 11 to 14.
+const FIFTH: i32 = 16;
+
 type Acknowledged = Arc<Mutex<Vec<(PartitionId, Offset, Bytes)>>>;
 
 /// The controllers 1 to 3, and data nodes from 11 on.
@@ -196,13 +199,13 @@ async fn wait_until(what: &str, is_reached: impl Fn() -> bool) {
     }
 }
 
-async fn start_store() -> (Processes, Clients) {
+async fn start_store(nodes: &[i32]) -> (Processes, Clients) {
     let mut processes = Processes::new();
-    for id in [1, 2, 3, 11, 12, 13, HDD] {
-        processes.start(id);
+    for id in [1, 2, 3].iter().chain(nodes) {
+        processes.start(*id);
     }
     let mut clients = Clients::new(&processes).await;
-    wait_until("the nodes run", || [11, 12, 13, HDD].iter().all(|id| clients.is_active(*id))).await;
+    wait_until("the nodes run", || nodes.iter().all(|id| clients.is_active(*id))).await;
 
     for bucket in ["photos", "drafts"] {
         processes.run(&format!("--controllers @ create {bucket}"));
@@ -254,7 +257,6 @@ async fn replace_a_node(processes: &mut Processes, clients: &Clients) {
     processes.run("rebalance --execute --bootstrap-controller @");
     wait_until("the new node has its share", || clients.replica_count(14) == 6).await;
 
-    processes.run("brokers drain 11 --no-wait --bootstrap-controller @");
     processes.run("rebalance --remove-brokers 11 --execute --bootstrap-controller @");
     wait_until("the drained node is empty", || clients.replica_count(11) == 0).await;
     processes.stop(11);
@@ -266,7 +268,7 @@ async fn replace_a_node(processes: &mut Processes, clients: &Clients) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, so CI runs it"]
 async fn slow_no_acknowledged_blob_is_lost_in_faults_and_maintenance() {
-    let (mut processes, mut clients) = start_store().await;
+    let (mut processes, mut clients) = start_store(&[11, 12, 13, HDD]).await;
     let position = processes.run("--controllers @ put photos hello");
     for (size, is_accepted) in [(MAX_BLOB_BYTES, true), (MAX_BLOB_BYTES + 1, false)] {
         let put = clients.router.put("photos", 0, vec![255; size].into());
@@ -279,6 +281,46 @@ async fn slow_no_acknowledged_blob_is_lost_in_faults_and_maintenance() {
     clients.writers.shutdown().await;
 
     assert_eq!(processes.run(&format!("--controllers @ get photos {position}")), "hello\n");
+    check_acknowledged_blobs(&processes, &clients).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, so CI runs it"]
+async fn slow_the_controller_restores_the_blobs_of_a_lost_node_and_drains_another() {
+    let (mut processes, mut clients) = start_store(&[11, 12, 13, 14]).await;
+    assert!(clients.replica_count(11) > 0);
+    processes.running.remove(&11);
+    fs::remove_dir_all(processes.path(11)).unwrap();
+    wait_until("the lost node has no replicas", || clients.replica_count(11) == 0).await;
+    clients.wait_for_full_isrs().await;
+
+    // The drain waits until the fifth node can take the replicas.
+    processes.run("brokers drain 12 --no-wait --bootstrap-controller @");
+    let health = || processes.run_with_exit_code("health --bootstrap-controller @", 1);
+    wait_until("health explains the wait", || {
+        health().contains("8 partition(s) waits for another broker")
+    })
+    .await;
+    assert!(!health().contains("rebalance") && !health().contains("is drained"));
+
+    processes.start(FIFTH);
+    assert!(processes.run("brokers drain 12 --bootstrap-controller @").contains("may stop"));
+    processes.stop(12);
+    clients.wait_for_full_isrs().await;
+    clients.writers.shutdown().await;
+
+    assert_eq!([13, 14, FIFTH].map(|node| clients.replica_count(node)), [8; 3]);
+    check_acknowledged_blobs(&processes, &clients).await;
+
+    let read_log = |id| fs::read_to_string(processes.path(id).with_extension("log")).unwrap();
+    let logs = [1, 2, 3].map(read_log).concat();
+    for line in ["broker(s) 11 declared dead", "left broker(s) 11", "left broker(s) 12"] {
+        assert!(logs.contains(line), "{line}");
+    }
+}
+
+/// Compares the files of each partition's three replicas with the blobs that were acknowledged.
+async fn check_acknowledged_blobs(processes: &Processes, clients: &Clients) {
     for (id, partition) in clients.partitions() {
         let log = |index: usize| processes.read_log(partition.replicas[index], id);
         wait_until("the replicas are equal", || log(0) == log(1) && log(1) == log(2)).await;
@@ -434,8 +476,7 @@ async fn a_returning_follower_and_a_new_node_begin_at_the_start_of_a_trimmed_log
     processes.start(14);
     wait_until("the ISR is full", || clients.partitions()[&id].isr.len() == 3).await;
     wait_until("the new node runs", || clients.is_active(14)).await;
-    processes.run("brokers drain 11 --no-wait --bootstrap-controller @");
-    processes.run("rebalance --remove-brokers 11 --execute --bootstrap-controller @");
+    processes.run("brokers drain 11 --bootstrap-controller @");
     processes.stop(12);
 
     // Each of the two nodes leads in turn, or one of them leads twice.

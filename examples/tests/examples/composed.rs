@@ -6,9 +6,11 @@
 mod search;
 
 use std::net::TcpListener;
+use std::time::Duration;
 
 use quorate::controller::manager::ManagerHarness;
 use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
+use quorate::metadata::balancing::BrokerMark;
 use quorate::types::{Endpoint, ErrorCode};
 use quorate::{BrokerSpec, ControllerSpec, ManagerClient, NodeId};
 use quorate_placement::conformance::PlacerSuite;
@@ -29,6 +31,22 @@ fn the_same_configuration_runs_in_a_unit_test() {
         harness.add_broker(NodeId(id), None, &[("disk", "ssd")]);
     }
     harness.call(&index).unwrap();
+}
+
+#[test]
+fn the_placer_keeps_the_replicas_on_ssds_through_a_death_and_a_drain() {
+    let mut harness = ManagerHarness::<Search>::with_config(search::config(), 0);
+    (1..=3).for_each(|id| harness.add_broker(NodeId(id), None, &[("disk", "ssd")]));
+    harness.call(&("books".into(), "title".into())).unwrap();
+    for (id, disk) in [(4, "hdd"), (5, "ssd"), (6, "ssd")] {
+        harness.add_broker(NodeId(id), None, &[("disk", disk)]);
+    }
+
+    harness.fence_broker(NodeId(1));
+    harness.mark_broker(NodeId(2), Some(BrokerMark::Drain));
+    harness.run_balancer(Duration::from_secs(40));
+    let replicas = |id| harness.image().topics().broker_counts(NodeId(id)).replicas;
+    assert_eq!([1, 2, 3, 4, 5, 6].map(replicas), [0, 0, 3, 0, 3, 3]);
 }
 
 #[test]
