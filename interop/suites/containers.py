@@ -198,7 +198,7 @@ class ContainersSuite:
         local_port = self.engine.port(container.host, port)
         return run([word.replace(str(port), str(local_port)) for word in test])[0] == 0
 
-    @step("the stock brokers of the Compose file take records as soon as they are healthy", needs=["compose_controllers"])
+    @step("the stock brokers of the Compose file take records once they are healthy", needs=["compose_controllers"])
     def compose_broker(self):
         if self.context.kafka.release < (4, 2):
             raise Skipped("a cluster that bootstraps itself has the features of Kafka 4.2")
