@@ -69,9 +69,18 @@ pub(super) struct LoggedWrite {
 
 impl LoggedWrite {
     pub(super) fn find_in(self, log: &[LoggedWrite]) -> Option<LoggedWrite> {
-        let index = log.binary_search_by_key(&self.offset, |entry| entry.offset).ok()?;
-        Some(log[index]).filter(|entry| entry.write == self.write)
+        entry_at(log, self.offset).filter(|entry| entry.write == self.write)
     }
+
+    /// Whether `log` has another write at this offset.
+    fn conflicts_with(self, log: &[LoggedWrite]) -> bool {
+        entry_at(log, self.offset).is_some_and(|entry| entry.write != self.write)
+    }
+}
+
+fn entry_at(log: &[LoggedWrite], offset: Offset) -> Option<LoggedWrite> {
+    let index = log.binary_search_by_key(&offset, |entry| entry.offset).ok()?;
+    Some(log[index])
 }
 
 /// An election whose winner may lack committed writes.
@@ -119,7 +128,7 @@ impl Losses {
         let missing: Vec<_> =
             committed.values().copied().filter(|write| write.find_in(&log).is_none()).collect();
         for write in missing {
-            self.count_loss(write, leader, &elections)?;
+            self.count_loss(write, leader, &elections, committed)?;
             self.lost.push((write.offset, write.write));
             committed.remove(&write.offset);
         }
@@ -153,10 +162,17 @@ impl Losses {
         write: LoggedWrite,
         winner: NodeId,
         elections: &[UnsafeElection],
+        committed: &BTreeMap<Offset, LoggedWrite>,
     ) -> Result<(), String> {
+        // A client's retry can put the same write at the same offset of a log that has diverged
+        // before. That is no copy: its election would erase the earlier committed writes.
+        let has_diverged = |log: &[LoggedWrite]| {
+            committed.range(..write.offset).any(|(_, earlier)| earlier.conflicts_with(log))
+        };
         let copies: BTreeMap<NodeId, LoggedWrite> = self
             .logs
             .iter()
+            .filter(|(_, log)| !has_diverged(log))
             .filter_map(|(broker, log)| Some((*broker, write.find_in(log)?)))
             .collect();
         let last_epoch = |broker: &NodeId| self.logs[broker].last().map(|entry| entry.epoch);
@@ -184,9 +200,13 @@ impl Losses {
             self.counts.ambiguous += 1;
         } else {
             let holders: Vec<_> = copies.keys().collect();
+            let ends: BTreeMap<_, _> = (self.logs.iter())
+                .map(|(broker, log)| (broker, log.last().map(|last| (last.offset, last.epoch))))
+                .collect();
             return Err(format!(
-                "{winner} leads without offset {}, which {holders:?} have, after {elections:?}",
-                write.offset
+                "{winner} leads without offset {} of epoch {}, which {holders:?} have, after \
+                 {elections:?}; the logs end with {ends:?}",
+                write.offset, write.epoch
             ));
         }
         Ok(())
@@ -201,6 +221,22 @@ mod tests {
     fn entry(epoch: i32) -> LoggedWrite {
         let write = ClientWrite { client: epoch.into(), sequence: 0 };
         LoggedWrite { offset: Offset(0), write, epoch: LeaderEpoch(epoch) }
+    }
+
+    #[test]
+    fn a_retried_write_in_a_diverged_log_is_no_copy() {
+        let second = LoggedWrite { offset: Offset(1), ..entry(3) };
+        let elect_beside = |other_log: Vec<LoggedWrite>| {
+            let mut losses = Losses::default();
+            losses.logs.extend([(NodeId(1), vec![entry(1)]), (NodeId(2), other_log)]);
+            losses.pending.push(UnsafeElection::default());
+
+            let mut committed = [(Offset(0), entry(1)), (Offset(1), second)].into();
+            losses.on_leader_started(NodeId(1), LeaderEpoch(5), &mut committed)
+        };
+
+        assert!(elect_beside(vec![entry(1), second]).is_err());
+        assert_eq!(elect_beside(vec![entry(2), second]), Ok(()));
     }
 
     #[test]
