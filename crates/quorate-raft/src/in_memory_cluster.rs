@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::time::Duration;
 
-use quorate_types::{Epoch, MonoTime, NodeId, Offset, ReplicaKey, Rng, VoterSet};
+use quorate_types::{Endpoint, Epoch, MonoTime, NodeId, Offset, ReplicaKey, Rng, VoterSet};
 
 use crate::rpc::{self, PeerResponse};
 use crate::{
@@ -42,7 +42,7 @@ struct Message<P> {
     input: RaftInput<P>,
 }
 
-/// A static quorum of [`StoredRaft`]s with a network and a clock in memory. Needs the feature
+/// A quorum of [`StoredRaft`]s with a network and a clock in memory. Needs the feature
 /// `test-util`.
 ///
 /// Your state machine uses each node as it would in production. Only the outputs come from this
@@ -78,7 +78,6 @@ struct Message<P> {
 pub struct InMemoryCluster<P: RaftPayload + Clone = Vec<u8>> {
     now: MonoTime,
     rng: Rng,
-    voters: VoterSet,
     nodes: BTreeMap<NodeId, InMemoryNode<P>>,
     /// In the order of their arrival.
     messages: VecDeque<Message<P>>,
@@ -91,11 +90,9 @@ impl<P: RaftPayload + Clone> InMemoryCluster<P> {
     /// Starts one voter for each id, on a newly formatted storage. The same `seed` gives the same
     /// run. Call [`step`](Self::step) repeatedly to let the voters elect a leader.
     pub fn new(ids: impl IntoIterator<Item = i32>, seed: u64) -> InMemoryCluster<P> {
-        let voters = VoterSet::of_ids(ids);
         let mut quorum = InMemoryCluster {
             now: MonoTime::ZERO,
             rng: Rng::new(seed),
-            voters: voters.clone(),
             nodes: BTreeMap::new(),
             messages: VecDeque::new(),
             links: BTreeMap::new(),
@@ -103,15 +100,19 @@ impl<P: RaftPayload + Clone> InMemoryCluster<P> {
             last_request: 0,
         };
 
-        for node_id in voters.ids() {
-            let directory_id = quorum.rng.uuid().into();
-            let identity = StorageIdentity { cluster_id: CLUSTER_ID.into(), node_id, directory_id };
+        let draw = |id| StorageIdentity::draw(CLUSTER_ID.into(), id, &mut quorum.rng);
+        let identities: Vec<_> = VoterSet::of_ids(ids).ids().map(draw).collect();
+        let to_voter = |identity: &StorageIdentity| identity.to_voter(&config(identity.node_id));
+        let voters = identities.iter().map(to_voter).collect();
+
+        for identity in identities {
             let mut storage = MemoryRaftStorage::default();
-            StoredRaft::format(&mut storage, &identity, None).expect("the storage is empty");
+            StoredRaft::create_with_voters(&mut storage, &identity, &voters)
+                .expect("the storage is empty");
 
             let node = InMemoryNode { stored: None, storage, outputs: VecDeque::new() };
-            quorum.nodes.insert(node_id, node);
-            quorum.restart(node_id);
+            quorum.nodes.insert(identity.node_id, node);
+            quorum.restart(identity.node_id);
         }
         quorum
     }
@@ -200,9 +201,7 @@ impl<P: RaftPayload + Clone> InMemoryCluster<P> {
 
         node.outputs.clear();
         let storage = mem::take(&mut node.storage);
-        let config = Config { fetch_window: 16, ..Config::new(ReplicaKey::new(id, None)) };
-        let voters = Some(self.voters.clone());
-        match StoredRaft::open(storage, CLUSTER_ID, config, voters, self.rng.fork(), self.now) {
+        match StoredRaft::open(storage, CLUSTER_ID, config(id), self.rng.fork(), self.now) {
             Ok(stored) => node.stored = Some(stored),
             Err(error) => node.outputs.push_back(Err(error)),
         }
@@ -341,6 +340,11 @@ impl<P: RaftPayload + Clone> InMemoryCluster<P> {
             self.send(id, caller, RaftInput::Response { call, result });
         }
     }
+}
+
+fn config(id: NodeId) -> Config {
+    let endpoints = vec![Endpoint { name: "RAFT".into(), host: format!("node-{id}"), port: 9093 }];
+    Config { endpoints, fetch_window: 16, ..Config::new(ReplicaKey::new(id, None)) }
 }
 
 #[cfg(test)]

@@ -13,9 +13,9 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use quorate_raft::{
     Config, Destination, OutboundId, RaftInput, RaftOutput, RaftStorageError, RequestId, RpcError,
-    StorageIdentity, StoredRaft, rpc,
+    StoredRaft, rpc,
 };
-use quorate_types::{Endpoint, MonoTime, NodeId, ReplicaKey, Rng, Voter, VoterSet};
+use quorate_types::{Endpoint, MonoTime, NodeId, ReplicaKey, Rng};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -76,28 +76,20 @@ pub struct RunArgs {
 
 /// Formats the storage of a node, and returns the id of its cluster.
 ///
-/// This is a step of its own. If a start did it, the first voter would create a second cluster
-/// after its disk was replaced.
+/// This is a step of its own. If a start did it, a disk that is not mounted would look like a new
+/// disk.
 pub fn format(args: &FormatArgs) -> Result<String> {
-    // A new cluster gets a random id, so that the nodes of an earlier cluster cannot join it.
-    let mut rng = new_rng()?;
-    let identity = StorageIdentity {
-        cluster_id: args.cluster_id.clone().unwrap_or_else(|| rng.uuid().to_string()),
-        node_id: NodeId(args.node.id),
-        directory_id: rng.uuid().into(),
-    };
-
-    let Config { endpoints, kraft_versions, .. } = raft_config(&args.node);
-    let voter = Voter { directory: Some(identity.directory_id), endpoints, kraft_versions };
-    let only_this_node = VoterSet::default().with_voter(identity.node_id, voter);
-    let initial_voters = args.cluster_id.is_none().then_some(&only_this_node);
-
     let file = args.node.directory.join(STORAGE_FILE);
     fs::create_dir_all(&args.node.directory)
         .with_context(|| format!("cannot create {}", args.node.directory.display()))?;
-    StoredRaft::format(&mut RedbStorage::open(&file)?, &identity, initial_voters)
-        .with_context(|| format!("cannot format {}", file.display()))?;
-    Ok(identity.cluster_id)
+    let storage = &mut RedbStorage::open(&file)?;
+
+    let rng = &mut new_rng()?;
+    let identity = match &args.cluster_id {
+        None => StoredRaft::create(storage, &raft_config(&args.node), rng),
+        Some(cluster_id) => StoredRaft::join(storage, cluster_id, NodeId(args.node.id), rng),
+    };
+    Ok(identity.with_context(|| format!("cannot format {}", file.display()))?.cluster_id)
 }
 
 fn raft_config(args: &NodeArgs) -> Config {
@@ -156,7 +148,7 @@ impl RaftNode {
         }
         let storage = RedbStorage::open(&file)?;
         let stored =
-            StoredRaft::open(storage, &args.cluster_id, config, None, new_rng()?, MonoTime::ZERO)
+            StoredRaft::open(storage, &args.cluster_id, config, new_rng()?, MonoTime::ZERO)
                 .with_context(cannot_start)?;
 
         let address = args.node.address;

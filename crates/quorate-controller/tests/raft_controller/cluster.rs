@@ -14,7 +14,7 @@ use quorate_raft::{
     Config, Destination, DiskOp, OutboundId, RaftInput, RaftOutput, RequestId, StorageIdentity,
     StoredRaft,
 };
-use quorate_types::{Endpoint, MonoTime, NodeId, ReplicaKey, Rng, Voter, VoterSet, WallTime};
+use quorate_types::{Endpoint, MonoTime, NodeId, ReplicaKey, Rng, Voter, WallTime};
 
 use crate::disk::{Disk, NO_POWER};
 
@@ -109,15 +109,18 @@ impl Cluster {
         };
         let voters = identities.iter().map(voter).collect();
         for identity in &identities {
-            cluster.install_disk(identity, Some(&voters));
+            let mut disk = Disk::default();
+            StoredRaft::create_with_voters(&mut disk, identity, &voters).unwrap();
+            cluster.install_disk(identity, disk);
         }
         cluster
     }
 
     /// Gives a node a new disk, with which it joins the cluster.
     pub fn format_node(&mut self, id: NodeId) {
-        let identity = self.new_identity(id);
-        self.install_disk(&identity, None);
+        let mut disk = Disk::default();
+        let identity = StoredRaft::join(&mut disk, CLUSTER_ID, id, &mut self.rng).unwrap();
+        self.install_disk(&identity, disk);
     }
 
     fn new_identity(&mut self, node_id: NodeId) -> StorageIdentity {
@@ -125,9 +128,7 @@ impl Cluster {
         StorageIdentity { cluster_id: CLUSTER_ID.into(), node_id, directory_id }
     }
 
-    fn install_disk(&mut self, identity: &StorageIdentity, voters: Option<&VoterSet>) {
-        let mut disk = Disk::default();
-        StoredRaft::format(&mut disk, identity, voters).unwrap();
+    fn install_disk(&mut self, identity: &StorageIdentity, disk: Disk) {
         self.nodes.remove(&identity.node_id);
         self.disks.insert(identity.node_id, (identity.replica_key(), disk));
     }
@@ -141,9 +142,8 @@ impl Cluster {
 
             disk.restore_power(&mut self.rng);
             let rng = self.rng.fork();
-            let raft =
-                StoredRaft::open(disk.clone(), CLUSTER_ID, raft_config(id), None, rng, self.now)
-                    .map_err(|error| format!("node {id} does not start: {error}"))?;
+            let raft = StoredRaft::open(disk.clone(), CLUSTER_ID, raft_config(id), rng, self.now)
+                .map_err(|error| format!("node {id} does not start: {error}"))?;
 
             let controller = QuorumController::new(CLUSTER_ID, self.config.clone());
             let controller = RaftController::new(controller, self.limits.clone(), self.rng.fork());

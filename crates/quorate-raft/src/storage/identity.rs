@@ -5,26 +5,27 @@
 
 use std::fmt;
 
-use quorate_types::{DirectoryId, Epoch, NodeId, ReplicaKey, VoterSet};
+use quorate_types::{DirectoryId, Epoch, NodeId, ReplicaKey, Rng, Voter};
 
 use super::RaftStorageError;
 use super::encoding::{
     header, put_checksum, put_directory, put_number, put_string, take_directory, take_number,
     take_string, verify,
 };
-use crate::ElectionState;
+use crate::{Config, ElectionState};
 
 /// The name of this value in errors.
 pub(super) const ELECTION_STATE: &str = "election state";
 
 /// Says whose data a storage holds, as Kafka's file `meta.properties` does.
-/// [`StoredRaft::format`](crate::StoredRaft::format) stores it.
+/// [`StoredRaft::create`](crate::StoredRaft::create) and
+/// [`StoredRaft::join`](crate::StoredRaft::join) store it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[doc(alias = "MetaProperties")]
 pub struct StorageIdentity {
-    /// The id that all nodes of a cluster share. Draw a random id when you create the cluster. A
-    /// name is not enough: a cluster that is created again under the same name uses the same
-    /// offsets and epochs for other records, and a surviving node would mix the two logs.
+    /// The id that all nodes of a cluster share. It is random, because a name would not be enough:
+    /// a cluster that is created again under the same name uses the same offsets and epochs for
+    /// other records, and a surviving node would mix the two logs.
     pub cluster_id: String,
     /// The id of the node, which stays the same when its disk is replaced.
     pub node_id: NodeId,
@@ -39,18 +40,19 @@ impl StorageIdentity {
         ReplicaKey::new(self.node_id, Some(self.directory_id))
     }
 
-    pub(super) fn validate_initial_voters(
-        &self,
-        voters: &VoterSet,
-    ) -> Result<(), RaftStorageError> {
-        // An entry without a directory id would match any later disk of that node.
-        if let Some((id, _)) = voters.iter().find(|(_, voter)| voter.directory.is_none()) {
-            return Err(RaftStorageError::VoterWithoutDirectory(id));
-        }
-        if !voters.contains(self.replica_key()) {
-            return Err(RaftStorageError::NotAnInitialVoter(self.replica_key()));
-        }
-        Ok(())
+    /// The identity of a new disk.
+    pub(crate) fn draw(cluster_id: String, node_id: NodeId, rng: &mut Rng) -> StorageIdentity {
+        StorageIdentity { cluster_id, node_id, directory_id: rng.uuid().into() }
+    }
+
+    /// The entry of this storage in a voter set.
+    pub(crate) fn to_voter(&self, config: &Config) -> (NodeId, Voter) {
+        let voter = Voter {
+            directory: Some(self.directory_id),
+            endpoints: config.endpoints.clone(),
+            kraft_versions: config.kraft_versions,
+        };
+        (self.node_id, voter)
     }
 
     /// The bytes for [`RaftStorage::save_election`](crate::RaftStorage::save_election).
@@ -113,8 +115,6 @@ fn take_node(rest: &mut &[u8]) -> Option<Option<NodeId>> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::Rng;
-
     use super::*;
 
     #[test]

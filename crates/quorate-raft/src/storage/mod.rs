@@ -15,11 +15,9 @@ pub use self::memory::MemoryRaftStorage;
 pub use self::stored_raft::{CommittedData, StoredRaft};
 use crate::{FatalError, PersistentStateError, RaftBatch};
 
-/// Ends each error after which an operator may want to replace the disk. The library cannot check
-/// these rules, because an empty storage does not show what it has replaced.
-const REPLACEMENT_RULES: &str = "To replace a lost or damaged storage, format an empty one with \
-    the same cluster id, a new random directory id and no initial voters, while a majority of the \
-    voters runs. If the voters are static, a voter's storage cannot be replaced safely";
+/// Ends each error after which an operator may want to replace the disk.
+const REPLACEMENT_RULES: &str = "To replace a lost or damaged storage, let an empty one join the \
+    cluster, while a majority of the voters runs";
 
 /// The durable state of one node: its election state, its latest snapshot, and its log. The first
 /// two are byte strings, which have a version and a checksum of their own. The log is an ordered
@@ -151,7 +149,7 @@ pub enum RaftStorageError {
     /// The snapshot that has arrived is not the one that the leader has offered.
     #[error("the leader's snapshot was damaged on its way; this node's log is unchanged")]
     DamagedTransfer,
-    /// [`StoredRaft::format`] has not been called for this storage, or has not completed.
+    /// Neither [`StoredRaft::create`] nor [`StoredRaft::join`] has completed for this storage.
     #[error(
         "the storage is not formatted. If this node has run before, check that its disk is \
          mounted; otherwise format it once. {REPLACEMENT_RULES}"
@@ -173,24 +171,12 @@ pub enum RaftStorageError {
     /// Only a new storage can be formatted.
     #[error("the storage is formatted already, for {0}; it was left unchanged")]
     AlreadyFormatted(Box<StorageIdentity>),
-    /// Static voters were given for a storage that has its own voters.
+    /// The [`Config`](crate::Config) of a voter has no endpoint, or is that of an observer.
     #[error(
-        "the storage has voters that can change, so start this node without static voters; a \
-         replaced disk would otherwise vote as one of them"
+        "node {0} cannot be a voter with this configuration: it needs Config::is_controller, and \
+         an entry in Config::endpoints at which the other nodes reach it"
     )]
-    UnexpectedStaticVoters,
-    /// Initial voters were given for a storage that is not one of them.
-    #[error(
-        "the initial voters do not include node {0}, with this directory id; format a node that \
-         joins later, or a replaced disk, without initial voters"
-    )]
-    NotAnInitialVoter(ReplicaKey),
-    /// An initial voter lacks its directory id.
-    #[error(
-        "the initial voter {0} has no directory id, so the quorum could not notice a replacement \
-         of its disk; draw the directory ids of all initial voters before you format them"
-    )]
-    VoterWithoutDirectory(NodeId),
+    CannotVote(NodeId),
     /// The stored state contradicts itself.
     #[error("{0}. {REPLACEMENT_RULES}")]
     Inconsistent(PersistentStateError),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, mem};
 
-use quorate_types::{Epoch, KRaftVersion, MonoTime, Offset, OffsetAndEpoch, Rng, VoterSet};
+use quorate_types::{Epoch, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, VoterSet};
 
 use super::identity::ELECTION_STATE;
 use super::snapshot::{SNAPSHOT, Snapshot};
@@ -37,27 +37,20 @@ const MAX_TRANSFER_TIME: Duration = Duration::from_secs(600);
 /// your system, use `Raft` alone and execute its [`DiskOp`]s yourself.
 ///
 /// ```
-/// use quorate_raft::{
-///     CommittedData, Config, MemoryRaftStorage, RaftBatch, StorageIdentity, StoredRaft,
-/// };
-/// use quorate_types::{MonoTime, NodeId, ReplicaKey, Rng, VoterSet};
+/// use quorate_raft::{CommittedData, Config, MemoryRaftStorage, RaftBatch, StoredRaft};
+/// use quorate_types::{Endpoint, MonoTime, NodeId, ReplicaKey, Rng};
 ///
-/// // Once, when the disk is new. A real node seeds the generator from the operating system.
+/// let mut config = Config::new(ReplicaKey::new(NodeId(1), None));
+/// config.endpoints = vec![Endpoint { name: "RAFT".into(), host: "node-1".into(), port: 9093 }];
+///
+/// // Once, on the first node. A real node seeds the generator from the operating system.
 /// let mut rng = Rng::new(1);
-/// let cluster_id = rng.uuid().to_string();
-/// let identity = StorageIdentity {
-///     cluster_id: cluster_id.clone(),
-///     node_id: NodeId(1),
-///     directory_id: rng.uuid().into(),
-/// };
 /// let mut storage = MemoryRaftStorage::default();
-/// StoredRaft::format(&mut storage, &identity, None)?;
+/// let cluster_id = StoredRaft::create(&mut storage, &config, &mut rng)?.cluster_id;
 ///
-/// // At each start. The storage supplies the directory id.
+/// // At each start.
 /// let now = MonoTime::ZERO;
-/// let config = Config::new(ReplicaKey::new(NodeId(1), None));
-/// let static_voters = Some(VoterSet::of_ids([1]));
-/// let mut node = StoredRaft::open(storage, &cluster_id, config, static_voters, rng, now)?;
+/// let mut node = StoredRaft::open(storage, &cluster_id, config, rng, now)?;
 ///
 /// // A single voter elects itself, and has nothing to send.
 /// while node.poll(now)?.is_some() {}
@@ -114,71 +107,83 @@ pub enum CommittedData<'a, P> {
 }
 
 impl<S: RaftStorage> StoredRaft<S> {
-    /// Prepares an empty storage. Every node needs this once, as a step of its own: a start that
-    /// formatted an empty storage could not tell a new node from a voter that has lost its disk.
+    /// Formats an empty storage as the only voter of a new cluster, and returns the ids that it has
+    /// drawn. Pass the cluster id on to all other nodes, which [`join`](Self::join).
     ///
-    /// | The node | `initial_voters` |
-    /// |---|---|
-    /// | is one of the first voters of a new cluster | all these voters, the same on each of them |
-    /// | joins later, only observes, or has a replaced disk | `None`; it finds the leader through its [bootstrap servers](Config::bootstrap_server_count) |
-    /// | belongs to a cluster whose voters never change | `None`; pass the voters to [`open`](Self::open) |
+    /// Outside of tests, seed `rng` from the operating system. The new cluster then shares its id
+    /// with no other, so even a repeated call cannot disturb a cluster that exists.
     ///
-    /// **A replaced disk needs a new random directory id and no initial voters.** With its old
-    /// directory id, or as an initial voter, the node would vote although it has forgotten the
-    /// records that it has acknowledged, and the quorum could lose them. A static quorum ignores
-    /// directory ids, so the disk of a static voter cannot be replaced safely. This function cannot
-    /// check these rules.
+    /// The cluster survives no failure before its third voter has joined.
     ///
     /// # Errors
-    /// If the storage is not empty, or fails. Also if an initial voter has no directory id, or if
-    /// `identity` is not among them. After a crash, call this function again: it completes the
-    /// formatting, or names the identity that is already stored.
-    pub fn format(
+    /// If the storage is not empty or fails, and if a node with this `config`
+    /// [cannot vote](RaftStorageError::CannotVote). After a crash, call this function again: it
+    /// completes the formatting, or names the identity that is already stored.
+    pub fn create(
         storage: &mut S,
-        identity: &StorageIdentity,
-        initial_voters: Option<&VoterSet>,
-    ) -> Result<(), RaftStorageError> {
-        match read_identity(storage) {
-            Err(RaftStorageError::NotFormatted) => {}
-            Err(error) => return Err(error),
-            Ok((stored, _)) => return Err(RaftStorageError::AlreadyFormatted(Box::new(stored))),
-        }
-
-        let start = OffsetAndEpoch::default();
-        let snapshot = match initial_voters {
-            Some(voters) => {
-                identity.validate_initial_voters(voters)?;
-                Snapshot::new(start, KRaftVersion::DYNAMIC, voters, &[])
-            }
-            None => Snapshot::new(start, KRaftVersion::STATIC, &VoterSet::default(), &[]),
-        };
-        storage.save_snapshot(&snapshot.bytes).map_err(failed("save_snapshot"))?;
-        storage.sync().map_err(failed("sync"))?;
-
-        // The identity becomes durable last, so that a storage which opens has its initial voters.
-        let election = identity.encode_with(ElectionState::default());
-        storage.save_election(&election).map_err(failed("save_election"))?;
-        storage.sync().map_err(failed("sync"))
+        config: &Config,
+        rng: &mut Rng,
+    ) -> Result<StorageIdentity, RaftStorageError> {
+        create_cluster(storage, config, OffsetAndEpoch::default(), &[], rng)
     }
 
-    /// Starts or restarts a node on a [formatted](Self::format) storage. Call [`poll`](Self::poll)
-    /// next.
+    /// Formats an empty storage for a node of the cluster `cluster_id`: a further voter, an
+    /// observer, or a node whose disk was replaced. Returns the ids that it has stored.
     ///
-    /// Leave the directory id in [`Config::local`] empty, because the storage supplies it. Pass
-    /// `static_voters` only if the voters never change. See [`Raft::new`] for `rng` and `now`.
+    /// The node finds the leader through its [bootstrap servers](Config::bootstrap_server_count),
+    /// and becomes a voter with [`Config::auto_join`]. Outside of tests, seed `rng` from the
+    /// operating system: the quorum tells a new disk from a lost one by its random directory id.
+    ///
+    /// # Errors
+    /// If the storage is not empty, or fails. After a crash, call this function again.
+    pub fn join(
+        storage: &mut S,
+        cluster_id: &str,
+        node_id: NodeId,
+        rng: &mut Rng,
+    ) -> Result<StorageIdentity, RaftStorageError> {
+        let identity = StorageIdentity::draw(cluster_id.to_owned(), node_id, rng);
+        let start = OffsetAndEpoch::default();
+        let snapshot = Snapshot::new(start, KRaftVersion::STATIC, &VoterSet::default(), &[]);
+        format(storage, &identity, &snapshot)?;
+        Ok(identity)
+    }
+
+    /// Formats an empty storage as one of several `voters` of a new cluster, so that a test need
+    /// not wait for them to join. Needs the feature `test-util`.
+    ///
+    /// Never call this outside of tests. If a lost disk is formatted in this way again, its node
+    /// votes without the records that it has acknowledged, and the quorum can lose them.
+    ///
+    /// # Errors
+    /// If the storage is not empty, or fails.
+    #[cfg(feature = "test-util")]
+    pub fn create_with_voters(
+        storage: &mut S,
+        identity: &StorageIdentity,
+        voters: &VoterSet,
+    ) -> Result<(), RaftStorageError> {
+        let snapshot = Snapshot::new(OffsetAndEpoch::default(), KRaftVersion::DYNAMIC, voters, &[]);
+        format(storage, identity, &snapshot)
+    }
+
+    /// Starts or restarts a node on a storage that [`create`](Self::create) or [`join`](Self::join)
+    /// has formatted. Call [`poll`](Self::poll) next.
+    ///
+    /// Leave the directory id in [`Config::local`] empty, because the storage supplies it. See
+    /// [`Raft::new`] for `rng` and `now`.
     ///
     /// Raft's messages contain no cluster id, so your transport must still send `cluster_id` and
     /// refuse the messages of other clusters.
     ///
     /// # Errors
     /// If the storage is not formatted, or was formatted for another cluster, node id or directory
-    /// id. Also if it fails, is damaged, or was written by a newer version of this crate, and if it
-    /// has its own voters although you pass `static_voters`.
+    /// id. Also if it fails, is damaged, or was written by a newer version of this crate, and if
+    /// the node is a voter or asks to become one, but [cannot vote](RaftStorageError::CannotVote).
     pub fn open(
         mut storage: S,
         cluster_id: &str,
         mut config: Config,
-        static_voters: Option<VoterSet>,
         rng: Rng,
         now: MonoTime,
     ) -> Result<StoredRaft<S>, RaftStorageError> {
@@ -195,19 +200,14 @@ impl<S: RaftStorage> StoredRaft<S> {
         }
         config.local = identity.replica_key();
 
-        let snapshot = storage.read_snapshot().map_err(failed("read_snapshot"))?;
-        let snapshot =
-            Snapshot::decode(snapshot.ok_or(RaftStorageError::Damaged { part: SNAPSHOT })?)?;
-
-        // Raft would ignore the static voters now, but use them after the disk is replaced.
-        if static_voters.is_some() && snapshot.version > KRaftVersion::STATIC {
-            return Err(RaftStorageError::UnexpectedStaticVoters);
-        }
-
+        let snapshot = read_snapshot(&mut storage)?;
         let log = summarize_log(&mut storage, &snapshot)?;
         let log_start = log.start;
-        let state = PersistentState { election: Some(election), log, static_voters };
+        let state = PersistentState { election: Some(election), log, static_voters: None };
         let raft = Raft::new(config, state, rng, now).map_err(start_error)?;
+        if raft.is_voter() || (raft.config.is_controller && raft.config.auto_join) {
+            check_can_vote(&raft.config)?;
+        }
         storage.delete_before(log_start).map_err(failed("delete_before"))?;
 
         Ok(StoredRaft {
@@ -572,6 +572,56 @@ impl<S: RaftStorage> StoredRaft<S> {
 
 /// A batch with the number of bytes that it takes in a message.
 type SizedBatch<P> = (u64, RaftBatch<P>);
+
+/// Formats the only voter of a new cluster, whose log begins with the state `data` at `start`.
+fn create_cluster<S: RaftStorage>(
+    storage: &mut S,
+    config: &Config,
+    start: OffsetAndEpoch,
+    data: &[u8],
+    rng: &mut Rng,
+) -> Result<StorageIdentity, RaftStorageError> {
+    check_can_vote(config)?;
+    let identity = StorageIdentity::draw(rng.uuid().to_string(), config.local.id, rng);
+
+    let voters = VoterSet::from_iter([identity.to_voter(config)]);
+    format(storage, &identity, &Snapshot::new(start, KRaftVersion::DYNAMIC, &voters, data))?;
+    Ok(identity)
+}
+
+/// The other nodes learn a voter's address from the voter set, so they could not follow a leader
+/// that has none.
+fn check_can_vote(config: &Config) -> Result<(), RaftStorageError> {
+    if !config.is_controller || config.endpoints.is_empty() {
+        return Err(RaftStorageError::CannotVote(config.local.id));
+    }
+    Ok(())
+}
+
+fn format<S: RaftStorage>(
+    storage: &mut S,
+    identity: &StorageIdentity,
+    snapshot: &Snapshot,
+) -> Result<(), RaftStorageError> {
+    match read_identity(storage) {
+        Err(RaftStorageError::NotFormatted) => {}
+        Err(error) => return Err(error),
+        Ok((stored, _)) => return Err(RaftStorageError::AlreadyFormatted(Box::new(stored))),
+    }
+
+    storage.save_snapshot(&snapshot.bytes).map_err(failed("save_snapshot"))?;
+    storage.sync().map_err(failed("sync"))?;
+
+    // The identity becomes durable last, so that a storage which opens has its initial voters.
+    let election = ElectionState { epoch: snapshot.id.epoch, ..ElectionState::default() };
+    storage.save_election(&identity.encode_with(election)).map_err(failed("save_election"))?;
+    storage.sync().map_err(failed("sync"))
+}
+
+fn read_snapshot<S: RaftStorage>(storage: &mut S) -> Result<Snapshot, RaftStorageError> {
+    let bytes = storage.read_snapshot().map_err(failed("read_snapshot"))?;
+    Snapshot::decode(bytes.ok_or(RaftStorageError::Damaged { part: SNAPSHOT })?)
+}
 
 fn read_identity<S: RaftStorage>(
     storage: &mut S,

@@ -1,26 +1,30 @@
 //! `StoredRaft` opens only a complete storage that was formatted for its node.
 
 use quorate_raft::{
-    Config, MemoryRaftStorage, RaftStorage, RaftStorageError, StorageIdentity, StoredRaft,
+    Config, MemoryRaftStorage, RaftStorage, RaftStorageError, Role, StorageIdentity, StoredRaft,
 };
-use quorate_types::{MonoTime, NodeId, OffsetAndEpoch, ReplicaKey, Rng, Voter, VoterSet};
+use quorate_types::{MonoTime, NodeId, OffsetAndEpoch, ReplicaKey, Rng};
 
-use crate::stored_raft::{CLUSTER_ID, Disk, ELECTION, LOG, SNAPSHOT, identity, single_voter};
-
-fn initial_voters() -> VoterSet {
-    let voter = |identity: StorageIdentity| {
-        let Config { local, endpoints, kraft_versions, .. } = Config::new(identity.replica_key());
-        (local.id, Voter { directory: local.directory, endpoints, kraft_versions })
-    };
-    (0..3).map(identity).map(voter).collect()
-}
+use crate::stored_raft::{
+    CLUSTER_ID, Disk, ELECTION, LOG, SNAPSHOT, config, identity, single_voter,
+};
 
 fn open_as(
     disk: &Disk,
     cluster_id: &str,
     local: ReplicaKey,
 ) -> Result<StoredRaft<Disk>, RaftStorageError> {
-    StoredRaft::open(disk.clone(), cluster_id, Config::new(local), None, Rng::new(1), MonoTime(0))
+    let mut config = config(0);
+    config.local = local;
+    StoredRaft::open(disk.clone(), cluster_id, config, Rng::new(1), MonoTime(0))
+}
+
+/// Starts the node of a new storage, and lets it do all that it can do alone.
+fn run_alone(disk: &Disk, identity: &StorageIdentity) -> StoredRaft<Disk> {
+    let local = ReplicaKey::new(identity.node_id, None);
+    let mut node = open_as(disk, &identity.cluster_id, local).unwrap();
+    while node.poll(MonoTime::ZERO).unwrap().is_some() {}
+    node
 }
 
 /// Opens the disk as node 0, whose configuration has no directory id.
@@ -30,7 +34,7 @@ fn open(disk: &Disk) -> Result<StoredRaft<Disk>, RaftStorageError> {
 
 /// The disk of node 0, with a vote, a snapshot and later records.
 fn used_disk() -> Disk {
-    let disk = Disk::formatted(0);
+    let disk = Disk::formatted(0, 1);
     single_voter(&disk).save_snapshot(OffsetAndEpoch::new(3, 1), b"state").unwrap();
     disk
 }
@@ -42,8 +46,7 @@ fn content(disk: &Disk) -> [MemoryRaftStorage; 3] {
 #[track_caller]
 fn assert_explains_replacement(error: &RaftStorageError) {
     let text = error.to_string();
-    assert!(text.contains("a new random directory id and no initial voters"), "{text}");
-    assert!(text.contains("static, a voter's storage cannot be replaced safely"), "{text}");
+    assert!(text.contains("let an empty one join the cluster"), "{text}");
 }
 
 /// The same content as a later version of the crate would store it, with a valid FNV-1a checksum.
@@ -65,17 +68,37 @@ fn a_voter_does_not_start_on_an_empty_storage_with_its_old_configuration() {
 }
 
 #[test]
-fn the_storage_supplies_the_directory_id() {
+fn the_node_that_creates_a_cluster_is_its_only_voter() {
     let mut disk = Disk::default();
-    StoredRaft::format(&mut disk, &identity(0), Some(&initial_voters())).unwrap();
+    let identity = StoredRaft::create(&mut disk, &config(0), &mut Rng::new(1)).unwrap();
 
     for _ in 0..2 {
-        let mut node = open(&disk).unwrap();
-        while node.poll(MonoTime::ZERO).unwrap().is_some() {}
-        assert_eq!(*node.identity(), identity(0));
-        assert!(node.raft().is_voter());
+        let node = run_alone(&disk, &identity);
+        assert_eq!(*node.identity(), identity);
+        assert_eq!(node.raft().role(), Role::Leader);
+        assert!(node.raft().voters().replica_keys().eq([identity.replica_key()]));
+        assert_eq!(node.raft().leader_endpoints(), config(0).endpoints);
     }
-    open_as(&disk, CLUSTER_ID, identity(0).replica_key()).unwrap();
+    open_as(&disk, &identity.cluster_id, identity.replica_key()).unwrap();
+}
+
+#[test]
+fn a_lost_disk_that_is_formatted_as_before_cannot_act_as_the_old_voter() {
+    let rng = &mut Rng::new(1);
+    let old = StoredRaft::create(&mut Disk::default(), &config(0), rng).unwrap();
+
+    // A script that creates the cluster again makes another cluster.
+    let mut disk = Disk::default();
+    StoredRaft::create(&mut disk, &config(0), rng).unwrap();
+    let result = open_as(&disk, &old.cluster_id, ReplicaKey::new(NodeId(0), None));
+    assert!(matches!(result, Err(RaftStorageError::ForeignStorage { .. })), "{result:?}");
+
+    // A node that joins is another replica, and waits for the voters.
+    let mut disk = Disk::default();
+    let joined = StoredRaft::join(&mut disk, &old.cluster_id, NodeId(0), rng).unwrap();
+    assert_eq!(joined.cluster_id, old.cluster_id);
+    assert_ne!(joined.directory_id, old.directory_id);
+    assert!(run_alone(&disk, &joined).raft().voters().is_empty());
 }
 
 #[test]
@@ -102,7 +125,7 @@ fn the_storage_of_another_cluster_node_or_directory_is_refused_unchanged() {
 #[test]
 fn a_storage_that_has_lost_a_value_or_has_an_old_vote_does_not_start() {
     let empty = content(&Disk::default());
-    let formatted = content(&Disk::formatted(0));
+    let formatted = content(&Disk::formatted(0, 1));
 
     for (part, source, reason) in [
         (ELECTION, &empty, "election state is damaged, outdated or missing"),
@@ -145,7 +168,8 @@ fn a_storage_with_an_identity_a_snapshot_or_records_is_not_formatted_again() {
         disk.0.borrow_mut().written[part] = content(&used_disk())[part].clone();
         let before = content(&disk);
 
-        let error = StoredRaft::format(&mut disk, &identity(1), None).unwrap_err().to_string();
+        let error = StoredRaft::join(&mut disk, CLUSTER_ID, NodeId(1), &mut Rng::new(1));
+        let error = error.unwrap_err().to_string();
         let expected = if part == ELECTION { &identity(0).to_string() } else { "or missing" };
         assert!(error.contains(expected), "{error}");
         assert_eq!(content(&disk), before);
@@ -153,30 +177,34 @@ fn a_storage_with_an_identity_a_snapshot_or_records_is_not_formatted_again() {
 }
 
 #[test]
-fn initial_voters_must_have_directory_ids_and_include_this_storage() {
-    let mut disk = Disk::default();
-    let result = StoredRaft::format(&mut disk, &identity(0), Some(&VoterSet::of_ids([0])));
-    assert!(matches!(result, Err(RaftStorageError::VoterWithoutDirectory(NodeId(0)))));
+fn a_voter_needs_an_endpoint_and_must_be_a_controller() {
+    let defects: [fn(&mut Config); 2] =
+        [|config| config.endpoints.clear(), |config| config.is_controller = false];
+    for defect in defects {
+        let mut config = config(0);
+        defect(&mut config);
 
-    let replaced = StorageIdentity { directory_id: identity(9).directory_id, ..identity(0) };
-    for (identity, voters) in [
-        (replaced, initial_voters()),
-        (identity(3), initial_voters()),
-        (identity(0), VoterSet::default()),
-    ] {
-        let result = StoredRaft::format(&mut disk, &identity, Some(&voters));
-        assert!(matches!(result, Err(RaftStorageError::NotAnInitialVoter(_))));
+        let mut disk = Disk::default();
+        let result = StoredRaft::create(&mut disk, &config, &mut Rng::new(1));
+        assert!(matches!(result, Err(RaftStorageError::CannotVote(NodeId(0)))), "{result:?}");
+        assert_eq!(content(&disk), content(&Disk::default()));
     }
-    assert_eq!(content(&disk), content(&Disk::default()));
 }
 
 #[test]
-fn static_voters_are_refused_beside_initial_voters() {
-    let mut disk = Disk::default();
-    StoredRaft::format(&mut disk, &identity(0), Some(&initial_voters())).unwrap();
+fn only_an_observer_starts_without_an_endpoint() {
+    let mut joined = Disk::default();
+    StoredRaft::join(&mut joined, CLUSTER_ID, NodeId(0), &mut Rng::new(1)).unwrap();
 
-    let result = crate::stored_raft::open(0, 3, &disk, MonoTime::ZERO);
-    assert!(matches!(result, Err(RaftStorageError::UnexpectedStaticVoters)));
+    for (disk, auto_join, starts) in
+        [(&used_disk(), false, false), (&joined, true, false), (&joined, false, true)]
+    {
+        let mut config = Config::new(ReplicaKey::new(NodeId(0), None));
+        config.auto_join = auto_join;
+        let result = StoredRaft::open(disk.clone(), CLUSTER_ID, config, Rng::new(1), MonoTime(0));
+        let is_refused = matches!(result, Err(RaftStorageError::CannotVote(_)));
+        assert_eq!((result.is_ok(), is_refused), (starts, !starts), "{result:?}");
+    }
 }
 
 #[test]
@@ -185,17 +213,19 @@ fn an_interrupted_formatting_is_complete_or_can_be_repeated_without_a_trace() {
         for writes in 0..=4 {
             let mut disk = Disk::default();
             disk.0.borrow_mut().writes_until_failure = Some(writes);
-            let result = StoredRaft::format(&mut disk, &identity(0), Some(&initial_voters()));
+            let result = StoredRaft::create(&mut disk, &config(0), &mut Rng::new(1));
             assert_eq!(result.is_ok(), writes == 4);
 
             let mut state = disk.0.take();
             state.written[lost] = state.durable[lost].clone();
             disk.0.borrow_mut().written = state.written;
 
-            match open(&disk) {
-                Ok(node) => assert_eq!(*node.raft().voters(), initial_voters()),
-                Err(RaftStorageError::NotFormatted) if result.is_err() => {
-                    StoredRaft::format(&mut disk, &identity(0), None).unwrap();
+            match StoredRaft::join(&mut disk, CLUSTER_ID, NodeId(0), &mut Rng::new(2)) {
+                Err(RaftStorageError::AlreadyFormatted(identity)) => {
+                    assert_eq!(run_alone(&disk, &identity).raft().role(), Role::Leader)
+                }
+                Ok(_) => {
+                    assert!(result.is_err());
                     assert!(open(&disk).unwrap().raft().voters().is_empty());
                 }
                 Err(error) => panic!("after {writes} writes: {error}"),

@@ -44,12 +44,12 @@ fn voters(ids: &[u8]) -> VoterSet {
 fn open(storage: MemoryRaftStorage) -> StoredRaft<MemoryRaftStorage> {
     let mut config = Config::new(ReplicaKey::new(NodeId(5), None));
     config.endpoints = voters(&[5]).get(NodeId(5)).unwrap().endpoints.clone();
-    StoredRaft::open(storage, "test", config, None, Rng::new(1), NOW).unwrap()
+    StoredRaft::open(storage, "test", config, Rng::new(1), NOW).unwrap()
 }
 
 fn start(voter_ids: &[u8]) -> StoredRaft<MemoryRaftStorage> {
     let mut storage = MemoryRaftStorage::default();
-    StoredRaft::format(&mut storage, &identity(5), Some(&voters(voter_ids))).unwrap();
+    StoredRaft::create_with_voters(&mut storage, &identity(5), &voters(voter_ids)).unwrap();
     let mut node = open(storage);
     drain(&mut node);
     node

@@ -13,7 +13,7 @@ use quorate_raft::{
     RaftOutput, RaftStorage, RaftStorageError, RequestId, StorageIdentity, StoredRaft,
 };
 use quorate_types::{
-    Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, ReplicaKey, Rng, VoterSet,
+    Endpoint, Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, ReplicaKey, Rng, Voter,
 };
 
 use crate::storage_identity::with_next_format_version;
@@ -43,11 +43,27 @@ pub fn identity(id: usize) -> StorageIdentity {
     StorageIdentity { cluster_id: CLUSTER_ID.into(), node_id: NodeId(id as i32), directory_id }
 }
 
+pub fn config(id: usize) -> Config {
+    let mut config = Config::new(ReplicaKey::new(NodeId(id as i32), None));
+    config.endpoints = vec![Endpoint { name: "RAFT".into(), host: format!("node-{id}"), port: 1 }];
+    config.max_snapshot_fetch_bytes = 100;
+    config.max_fetch_bytes = 500;
+    config.fetch_window = [1, 4, 4][id];
+    config
+}
+
 impl Disk {
-    /// The new disk of a static voter.
-    pub fn formatted(id: usize) -> Disk {
+    /// The new disk of one of the first voters.
+    pub fn formatted(id: usize, voter_count: usize) -> Disk {
+        let voter = |id| {
+            let Config { local, endpoints, kraft_versions, .. } = config(id);
+            let directory = Some(identity(id).directory_id);
+            (local.id, Voter { directory, endpoints, kraft_versions })
+        };
+        let voters = (0..voter_count).map(voter).collect();
+
         let mut disk = Disk::default();
-        StoredRaft::format(&mut disk, &identity(id), None).unwrap();
+        StoredRaft::create_with_voters(&mut disk, &identity(id), &voters).unwrap();
         disk
     }
 
@@ -129,18 +145,8 @@ impl RaftStorage for Disk {
     }
 }
 
-pub fn open(
-    id: usize,
-    voter_count: usize,
-    disk: &Disk,
-    now: MonoTime,
-) -> Result<StoredRaft<Disk>, RaftStorageError> {
-    let mut config = Config::new(ReplicaKey::new(NodeId(id as i32), None));
-    config.max_snapshot_fetch_bytes = 100;
-    config.max_fetch_bytes = 500;
-    config.fetch_window = [1, 4, 4][id];
-    let voters = Some(VoterSet::of_ids(0..voter_count as i32));
-    StoredRaft::open(disk.clone(), CLUSTER_ID, config, voters, Rng::new(now.0 + id as u64), now)
+fn open(id: usize, disk: &Disk, now: MonoTime) -> Result<StoredRaft<Disk>, RaftStorageError> {
+    StoredRaft::open(disk.clone(), CLUSTER_ID, config(id), Rng::new(now.0 + id as u64), now)
 }
 
 /// Appends two records, if the node leads.
@@ -220,8 +226,8 @@ impl Node {
 fn run_with_power_failures(seed: u64, count: usize) {
     let mut rng = Rng::new(seed);
     let mut now = MonoTime(seed);
-    let disks = Vec::from_iter((0..count).map(Disk::formatted));
-    let start = |id: usize, now| Node::new(open(id, count, &disks[id], now).unwrap());
+    let disks = Vec::from_iter((0..count).map(|id| Disk::formatted(id, count)));
+    let start = |id: usize, now| Node::new(open(id, &disks[id], now).unwrap());
     let mut nodes = Vec::from_iter((0..count).map(|id| start(id, now)));
     let mut network = Network::default();
     let mut committed = BTreeMap::new();
@@ -279,7 +285,7 @@ fn a_follower_catches_up_although_a_transfer_outlasts_several_snapshots() {
     const SLOW: usize = 2;
     let mut now = MonoTime::ZERO;
     let mut nodes =
-        [0, 1, SLOW].map(|id| Node::new(open(id, 3, &Disk::formatted(id), now).unwrap()));
+        [0, 1, SLOW].map(|id| Node::new(open(id, &Disk::formatted(id, 3), now).unwrap()));
     let mut network = Network::default();
     let mut delayed = Vec::new();
 
@@ -310,9 +316,9 @@ fn a_follower_catches_up_although_a_transfer_outlasts_several_snapshots() {
     assert!(nodes.iter().all(|node| node.applied.offset - node.stored.raft().log_start() < 30));
 }
 
-/// A single voter with the committed batches 0..1, 1..3, 3..5 and 5..7.
+/// A single voter with the committed batches 0..3, 3..5, 5..7 and 7..9.
 pub fn single_voter(disk: &Disk) -> StoredRaft<Disk> {
-    let mut node = open(0, 1, disk, MonoTime::ZERO).unwrap();
+    let mut node = open(0, disk, MonoTime::ZERO).unwrap();
     while node.poll(MonoTime::ZERO).unwrap().is_some() {}
 
     disk.0.borrow_mut().sync_count = 0;
@@ -323,17 +329,17 @@ pub fn single_voter(disk: &Disk) -> StoredRaft<Disk> {
 
 #[test]
 fn one_sync_covers_a_group_of_appends() {
-    let disk = Disk::formatted(0);
-    assert_eq!(single_voter(&disk).raft().high_watermark(), Some(Offset(7)));
+    let disk = Disk::formatted(0, 1);
+    assert_eq!(single_voter(&disk).raft().high_watermark(), Some(Offset(9)));
     assert_eq!(disk.0.borrow().sync_count, 1);
 }
 
 #[test]
 fn a_failed_read_stops_the_node_for_good() {
-    let disk = Disk::formatted(0);
+    let disk = Disk::formatted(0, 1);
     let mut node = single_voter(&disk);
     disk.0.borrow_mut().fails_reads = true;
-    node.read_committed(Offset(1)).unwrap_err();
+    node.read_committed(Offset(3)).unwrap_err();
 
     disk.0.borrow_mut().fails_reads = false;
     let error = node.poll(MonoTime::ZERO).unwrap_err().to_string();
@@ -342,16 +348,16 @@ fn a_failed_read_stops_the_node_for_good() {
 
 #[test]
 fn a_refused_snapshot_changes_nothing() {
-    let disk = Disk::formatted(0);
+    let disk = Disk::formatted(0, 1);
     single_voter(&disk);
     let mut node = single_voter(&disk);
     let before = disk.0.borrow().written.clone();
 
-    for (end, epoch) in [(2, 1), (3, 2), (99, 1)] {
+    for (end, epoch) in [(4, 1), (5, 2), (99, 1)] {
         node.save_snapshot(OffsetAndEpoch::new(end, epoch), b"state").unwrap_err();
     }
     assert_eq!(disk.0.borrow().written, before);
-    node.save_snapshot(OffsetAndEpoch::new(3, 1), b"state").unwrap();
+    node.save_snapshot(OffsetAndEpoch::new(5, 1), b"state").unwrap();
 }
 
 #[test]
@@ -386,12 +392,12 @@ fn the_suite_names_the_lost_part_in_a_short_sequence() {
 
 #[test]
 fn a_snapshot_that_is_not_newer_than_the_last_is_ignored() {
-    let disk = Disk::formatted(0);
+    let disk = Disk::formatted(0, 1);
     let mut node = single_voter(&disk);
-    node.save_snapshot(OffsetAndEpoch::new(5, 1), b"state").unwrap();
+    node.save_snapshot(OffsetAndEpoch::new(7, 1), b"state").unwrap();
     let before = disk.0.borrow().written.clone();
 
-    for end in [3, 5] {
+    for end in [5, 7] {
         node.save_snapshot(OffsetAndEpoch::new(end, 1), b"late").unwrap();
     }
     assert_eq!(disk.0.borrow().written, before);
@@ -400,25 +406,25 @@ fn a_snapshot_that_is_not_newer_than_the_last_is_ignored() {
 #[test]
 fn a_stored_batch_of_another_epoch_or_without_records_is_not_applied() {
     for (count, epoch) in [(2, 2), (0, 1)] {
-        let mut disk = Disk::formatted(0);
+        let mut disk = Disk::formatted(0, 1);
         let mut node = single_voter(&disk);
-        disk.truncate(Offset(5)).unwrap();
-        disk.append(&[RaftBatch::data(Offset(5), count, Epoch(epoch), Vec::new())]).unwrap();
+        disk.truncate(Offset(7)).unwrap();
+        disk.append(&[RaftBatch::data(Offset(7), count, Epoch(epoch), Vec::new())]).unwrap();
 
-        let result = node.read_committed(Offset(5));
-        assert!(matches!(result, Err(RaftStorageError::MissingBatch(Offset(5)))));
+        let result = node.read_committed(Offset(7));
+        assert!(matches!(result, Err(RaftStorageError::MissingBatch(Offset(7)))));
     }
 }
 
 #[test]
 fn a_log_with_a_gap_or_a_batch_without_records_does_not_open() {
-    for (base, count) in [(6, 1), (5, 0)] {
-        let mut disk = single_voter(&Disk::formatted(0)).into_storage();
-        disk.truncate(Offset(5)).unwrap();
+    for (base, count) in [(8, 1), (7, 0)] {
+        let mut disk = single_voter(&Disk::formatted(0, 1)).into_storage();
+        disk.truncate(Offset(7)).unwrap();
         disk.append(&[RaftBatch::data(Offset(base), count, Epoch(1), Vec::new())]).unwrap();
 
-        let result = open(0, 1, &disk, MonoTime::ZERO);
-        assert!(matches!(result, Err(RaftStorageError::MissingBatch(Offset(5)))), "{result:?}");
+        let result = open(0, &disk, MonoTime::ZERO);
+        assert!(matches!(result, Err(RaftStorageError::MissingBatch(Offset(7)))), "{result:?}");
     }
 }
 
@@ -445,27 +451,27 @@ fn leadership(epoch: i32) -> rpc::LeaderAndEpoch {
     rpc::LeaderAndEpoch { epoch: Epoch(epoch), leader: Some(NodeId(1)), endpoints: Vec::new() }
 }
 
-/// Completes a response with the records `from..7`. Returns the end of the records that it reads.
+/// Completes a response with the records `from..9`. Returns the end of the records that it reads.
 fn serve(
     node: &mut StoredRaft<Disk>,
     epoch: i32,
     from: i64,
 ) -> Result<Option<Offset>, RaftStorageError> {
-    let body = fetch_response(epoch, FetchResult::Records(Offset(from)..Offset(7)));
+    let body = fetch_response(epoch, FetchResult::Records(Offset(from)..Offset(9)));
     Ok(node.peer_response(RequestId(0), body)?.unwrap().records_end())
 }
 
 #[test]
 fn a_response_from_an_earlier_epoch_or_for_deleted_records_is_sent_without_records() {
     // The restarted leader resigns into epoch 2, and wins epoch 3.
-    let disk = single_voter(&Disk::formatted(0)).into_storage();
+    let disk = single_voter(&Disk::formatted(0, 1)).into_storage();
     let mut node = single_voter(&disk);
-    for end in [3, 5] {
+    for end in [5, 7] {
         node.save_snapshot(OffsetAndEpoch::new(end, 1), b"state").unwrap();
     }
 
     // The storage is not read for such a response, so a bad sector goes unnoticed.
-    for (epoch, from, end) in [(3, 3, Some(Offset(7))), (1, 3, None), (3, 1, None)] {
+    for (epoch, from, end) in [(3, 5, Some(Offset(9))), (1, 5, None), (3, 3, None)] {
         disk.0.borrow_mut().fails_reads = end.is_none();
         assert_eq!(serve(&mut node, epoch, from).unwrap(), end, "{from} in epoch {epoch}");
     }
@@ -473,47 +479,55 @@ fn a_response_from_an_earlier_epoch_or_for_deleted_records_is_sent_without_recor
 
 #[test]
 fn a_fetch_of_a_lost_batch_stops_the_leader_but_a_fetch_within_a_batch_does_not() {
-    let mut disk = Disk::formatted(0);
+    let mut disk = Disk::formatted(0, 1);
     let mut node = single_voter(&disk);
-    assert_eq!(serve(&mut node, 1, 6).unwrap(), None);
+    assert_eq!(serve(&mut node, 1, 8).unwrap(), None);
 
-    disk.truncate(Offset(5)).unwrap();
-    assert!(matches!(serve(&mut node, 1, 1), Err(RaftStorageError::MissingBatch(Offset(5)))));
+    disk.truncate(Offset(7)).unwrap();
+    assert!(matches!(serve(&mut node, 1, 3), Err(RaftStorageError::MissingBatch(Offset(7)))));
 }
 
 #[test]
 fn a_transfer_keeps_its_records_until_it_is_idle_for_30_seconds_or_ten_minutes_old() {
-    for (used_at, saved_at, log_start) in [(0, 29, 1), (0, 30, 3), (590, 599, 1), (590, 600, 3)] {
+    for (used_at, saved_at, log_start) in [(0, 29, 3), (0, 30, 5), (590, 599, 3), (590, 600, 5)] {
         let time = |seconds| MonoTime::ZERO + Duration::from_secs(seconds);
-        let mut node = single_voter(&Disk::formatted(0));
-        let offered = OffsetAndEpoch::new(1, 1);
+        let mut node = single_voter(&Disk::formatted(0, 1));
+        let offered = OffsetAndEpoch::new(3, 1);
         node.save_snapshot(offered, b"state").unwrap();
         node.peer_response(RequestId(0), fetch_response(1, FetchResult::Snapshot(offered)))
             .unwrap();
-        node.save_snapshot(OffsetAndEpoch::new(3, 1), b"state").unwrap();
+        node.save_snapshot(OffsetAndEpoch::new(5, 1), b"state").unwrap();
 
         node.raft_mut().handle(time(used_at), RaftInput::Tick);
-        serve(&mut node, 1, 1).unwrap();
+        serve(&mut node, 1, 3).unwrap();
 
         node.raft_mut().handle(time(saved_at), RaftInput::Tick);
-        node.save_snapshot(OffsetAndEpoch::new(5, 1), b"state").unwrap();
+        node.save_snapshot(OffsetAndEpoch::new(7, 1), b"state").unwrap();
         while node.poll(time(saved_at)).unwrap().is_some() {}
         assert_eq!(node.raft().log_start(), Offset(log_start), "after {saved_at} s");
     }
 }
 
-/// A node with the records 0..11 of epoch 1, which has just learned that node 1 leads epoch 3.
+/// A node with the records 0..13 of epoch 1, which has just learned that node 1 leads epoch 3.
 fn new_follower(disk: &Disk) -> StoredRaft<Disk> {
-    let mut node = single_voter(disk);
-    (0..2).for_each(|value| append(&mut node, MonoTime::ZERO, value));
-    drain(&mut node).unwrap();
+    drain(&mut follow(disk, 1)).unwrap();
 
-    let mut node = open(0, 3, disk, MonoTime::ZERO).unwrap();
+    let bounds = [0, 3, 5, 7, 9, 11, 13];
+    for pair in bounds.windows(2) {
+        let batch = RaftBatch::data(Offset(pair[0]), pair[1] - pair[0], Epoch(1), Vec::new());
+        disk.clone().append(&[batch]).unwrap();
+    }
+    follow(disk, 3)
+}
+
+/// Starts node 0, and tells it that node 1 leads `epoch`.
+fn follow(disk: &Disk, epoch: i32) -> StoredRaft<Disk> {
+    let mut node = open(0, disk, MonoTime::ZERO).unwrap();
     drain(&mut node).unwrap();
     let body = Request::BeginQuorumEpoch(rpc::BeginQuorumEpochRequest {
         voter: None,
         leader: NodeId(1),
-        epoch: Epoch(3),
+        epoch: Epoch(epoch),
         endpoints: Vec::new(),
     });
     node.raft_mut().handle(MonoTime::ZERO, RaftInput::Request { from: RequestId(0), body });
@@ -537,10 +551,10 @@ fn respond(
     }
 }
 
-/// The bytes of a snapshot that ends at 8.
+/// The bytes of a snapshot that ends at 10.
 fn leader_snapshot() -> Vec<u8> {
-    let mut disk = single_voter(&Disk::formatted(0)).into_storage();
-    single_voter(&disk).save_snapshot(OffsetAndEpoch::new(8, 3), b"state").unwrap();
+    let mut disk = single_voter(&Disk::formatted(0, 1)).into_storage();
+    single_voter(&disk).save_snapshot(OffsetAndEpoch::new(10, 3), b"state").unwrap();
     disk.read_snapshot().unwrap().unwrap()
 }
 
@@ -566,33 +580,34 @@ fn transfer_snapshot(
 
 #[test]
 fn a_snapshot_with_another_id_than_offered_leaves_the_log_unchanged() {
-    let disk = Disk::formatted(0);
-    let result = transfer_snapshot(&mut new_follower(&disk), 9, &leader_snapshot());
+    let disk = Disk::formatted(0, 3);
+    let result = transfer_snapshot(&mut new_follower(&disk), 11, &leader_snapshot());
 
     assert!(matches!(result, Err(RaftStorageError::DamagedTransfer)));
-    assert_eq!(open(0, 3, &disk, MonoTime::ZERO).unwrap().raft().log_end(), Offset(11));
+    assert_eq!(open(0, &disk, MonoTime::ZERO).unwrap().raft().log_end(), Offset(13));
 }
 
 #[test]
 fn a_snapshot_of_a_newer_leader_is_not_reported_as_damaged() {
-    let disk = Disk::formatted(0);
+    let disk = Disk::formatted(0, 3);
     let newer = with_next_format_version(&leader_snapshot());
-    let result = transfer_snapshot(&mut new_follower(&disk), 8, &newer);
+    let result = transfer_snapshot(&mut new_follower(&disk), 10, &newer);
 
     assert!(matches!(result, Err(RaftStorageError::NewerFormat { version: 2, .. })));
-    assert_eq!(open(0, 3, &disk, MonoTime::ZERO).unwrap().raft().log_end(), Offset(11));
+    assert_eq!(open(0, &disk, MonoTime::ZERO).unwrap().raft().log_end(), Offset(13));
 }
 
 /// Cuts the power at each write of `action`, with the loss of each unsynced part. The node must
 /// restart with one of the `log_ends`.
 fn check_restarts(
+    voter_count: usize,
     start: fn(&Disk) -> StoredRaft<Disk>,
     action: fn(&mut StoredRaft<Disk>) -> Result<(), RaftStorageError>,
     log_ends: &[i64],
 ) {
     for lost in [ELECTION, SNAPSHOT, LOG] {
         for writes in 0..10 {
-            let disk = Disk::formatted(0);
+            let disk = Disk::formatted(0, voter_count);
             let mut node = start(&disk);
             disk.0.borrow_mut().writes_until_failure = Some(writes);
             assert!(action(&mut node).is_ok() || writes < 9, "the last run is complete");
@@ -600,7 +615,7 @@ fn check_restarts(
             let DiskState { mut written, durable, .. } = disk.0.take();
             written[lost] = durable[lost].clone();
             disk.0.borrow_mut().written = written;
-            let end = open(0, 3, &disk, MonoTime::ZERO).unwrap().raft().log_end();
+            let end = open(0, &disk, MonoTime::ZERO).unwrap().raft().log_end();
             assert!(log_ends.contains(&end.0), "{end} after {writes} writes");
         }
     }
@@ -609,28 +624,30 @@ fn check_restarts(
 #[test]
 fn an_interrupted_installation_leaves_the_old_log_its_truncation_or_the_snapshot() {
     check_restarts(
+        3,
         new_follower,
-        |node| transfer_snapshot(node, 8, &leader_snapshot()),
-        &[11, 9, 8],
+        |node| transfer_snapshot(node, 10, &leader_snapshot()),
+        &[13, 11, 10],
     );
 }
 
 #[test]
 fn a_single_voter_syncs_its_epoch_before_it_writes_its_first_record() {
-    check_restarts(|disk| open(0, 1, disk, MonoTime::ZERO).unwrap(), drain, &[0, 1]);
+    // The restarted node elects itself, which adds one record, or three to an empty log.
+    check_restarts(1, |disk| open(0, disk, MonoTime::ZERO).unwrap(), drain, &[3, 4]);
 }
 
 #[test]
 fn a_restart_syncs_what_it_finds_and_deletes_the_batches_before_the_snapshot() {
-    let mut disk = Disk::formatted(0);
-    single_voter(&disk).save_snapshot(OffsetAndEpoch::new(5, 1), b"state").unwrap();
-    disk.append(&[RaftBatch::data(Offset(7), 1, Epoch(1), Vec::new())]).unwrap();
+    let mut disk = Disk::formatted(0, 1);
+    single_voter(&disk).save_snapshot(OffsetAndEpoch::new(7, 1), b"state").unwrap();
+    disk.append(&[RaftBatch::data(Offset(9), 1, Epoch(1), Vec::new())]).unwrap();
 
-    let node = open(0, 3, &disk, MonoTime::ZERO).unwrap();
-    assert!(disk.0.borrow_mut().durable[LOG].read_batch(Offset(7)).unwrap().is_some());
-    assert_eq!(disk.read_batch(Offset::ZERO).unwrap().unwrap().base, Offset(5));
+    let node = open(0, &disk, MonoTime::ZERO).unwrap();
+    assert!(disk.0.borrow_mut().durable[LOG].read_batch(Offset(9)).unwrap().is_some());
+    assert_eq!(disk.read_batch(Offset::ZERO).unwrap().unwrap().base, Offset(7));
 
-    let epochs = [4, 5, 8, 9].map(|end| node.raft().epoch_before(Offset(end)));
-    assert_eq!(epochs, [None, Some(Epoch(1)), Some(Epoch(1)), None]);
-    assert_eq!(node.raft().voters().len(), 3, "a snapshot does not store static voters");
+    // The restarted node has elected itself in epoch 3.
+    let epochs = [6, 7, 10, 11, 12].map(|end| node.raft().epoch_before(Offset(end)));
+    assert_eq!(epochs, [None, Some(Epoch(1)), Some(Epoch(1)), Some(Epoch(3)), None]);
 }
