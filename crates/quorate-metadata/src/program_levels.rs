@@ -5,7 +5,8 @@
 //! has one finalized [level](MetadataImage::program_level). A program writes a new data format only
 //! once the level that introduced the format is finalized.
 //!
-//! 1. A level is finalized only if all registered nodes support it, and it is never lowered.
+//! 1. A level is finalized only if all voters and all registered brokers and workers support it,
+//!    and it is never lowered.
 //! 2. A node whose range does not include the cluster's level cannot register.
 //! 3. A node stops at a level above its maximum, before anything acts on that level or on a later
 //!    record.

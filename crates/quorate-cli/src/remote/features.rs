@@ -47,8 +47,8 @@ enum Command {
     /// cannot roll back.
     ///
     /// The request is refused while any registered node, even a fenced node, does not support the
-    /// level. For quorate's own features, a controller that has left the voters and no longer runs
-    /// does not count. With ACLs, the principal needs Alter on the cluster.
+    /// level. For quorate's own features, a controller counts only while it is a voter. With ACLs,
+    /// the principal needs Alter on the cluster.
     Finalize(Finalize),
 }
 

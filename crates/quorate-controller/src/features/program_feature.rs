@@ -10,34 +10,37 @@ use crate::{ControllerConfig, QuorumController};
 /// The largest number of nodes that a refusal names.
 const MAX_NAMED_NODES: usize = 20;
 
-/// The registered nodes without the `retired` controllers.
+/// The registered nodes that must support a new level of quorate's own features: all brokers and
+/// workers, and the controllers among the `voters`.
+///
+/// The registration of a removed controller stays in the metadata, and would block every later
+/// upgrade. Leaving it out is safe, because the quorum does not depend on an observer, and an
+/// observer stops at a level that it does not support.
 pub fn nodes_in_service<'a>(
     image: &'a MetadataImage,
-    retired: &[NodeId],
+    voters: &[NodeId],
 ) -> impl Iterator<Item = NodeFeatures<'a>> {
-    image.node_features().filter(|node| node.role != "controller" || !retired.contains(&node.id))
+    image.node_features().filter(|node| node.role != "controller" || voters.contains(&node.id))
 }
 
 /// The first level of a new cluster: the highest that all its nodes support.
 pub(super) fn first_program_level(
     config: &ControllerConfig,
     image: &MetadataImage,
-    retired: &[NodeId],
+    voters: &[NodeId],
 ) -> i16 {
-    let maxima = nodes_in_service(image, retired).map(|node| node.range(Features::PROGRAM).max);
+    let maxima = nodes_in_service(image, voters).map(|node| node.range(Features::PROGRAM).max);
     maxima.fold(config.program_levels().range().max, i16::min).max(1)
 }
 
-/// Checks that all registered nodes support the level, and that each of the `voters` has
-/// registered.
+/// Checks that all [nodes in service](nodes_in_service) support the level, and that each of the
+/// `voters` has registered.
 ///
-/// Fenced workers count too, because a fenced worker may still run and write. The `retired`
-/// controllers do not count: they write nothing, and stop at the new level if they return.
+/// Fenced workers count too, because a fenced worker may still run and write.
 pub(super) fn check_program_support(
     controller: &QuorumController,
     image: &MetadataImage,
     voters: &[NodeId],
-    retired: &[NodeId],
     level: i16,
 ) -> Result<(), FeatureSupportError> {
     // The registration of this controller may stem from its previous process.
@@ -47,7 +50,7 @@ pub(super) fn check_program_support(
         nodes.push(format!("controller {} supports {own}", controller.node_id));
     }
 
-    let mut others = nodes_in_service(image, retired)
+    let mut others = nodes_in_service(image, voters)
         .filter(|node| (node.role, node.id) != ("controller", controller.node_id))
         .filter(|node| !node.range(Features::PROGRAM).contains(level));
     for node in others.by_ref().take(MAX_NAMED_NODES) {

@@ -8,15 +8,14 @@
 //!    registration. No other controller does.
 //! 2. A broker of quorate that finds such a registration in the log lists the feature too. So a
 //!    cluster without a manager never mentions the feature.
-//! 3. The active controller finalizes the feature when every voter has registered, and all
-//!    registered nodes list the feature. While one of Kafka's nodes is registered, tables are
+//! 3. The active controller finalizes the feature when every voter has registered, and all voters
+//!    and registered brokers list the feature. While one of Kafka's nodes is among them, tables are
 //!    refused and nothing else changes. The same batch sets the first level of the user's program,
 //!    so no entry is written before the level is known.
 //! 4. From then on a node without the feature cannot register, and the feature cannot be lowered.
 //!
-//! Controllers that are not voters count too, because they may still follow the log. The exception
-//! is a retired controller, which no longer fetches. A retired controller that returns without the
-//! feature stops.
+//! A controller that is not a voter does not count. If it lacks the feature and follows the log, it
+//! stops.
 
 use std::time::Duration;
 
@@ -43,11 +42,11 @@ pub(crate) enum TablesDisabled {
         needed = MetadataVersion::V3_7_IV0
     )]
     OldMetadataVersion(MetadataVersion),
-    /// A registered node does not support tables.
+    /// A voter or a registered broker does not support tables.
     #[error(
         "tables need the feature {feature} on all nodes: {0} Every controller must run with the manager \
          or with quorate.shards.enable, and every broker must be one of quorate's; start or replace that node, or unregister it. \
-         A controller no longer counts soon after you have removed it from the voters and stopped it",
+         A controller counts only while it is a voter",
         feature = Features::TABLES
     )]
     UnsupportedNode(FeatureSupportError),
@@ -82,13 +81,17 @@ impl From<TablesDisabled> for ApiError {
 /// The reason why the feature is not finalized yet.
 pub(crate) fn check_tables_enabled(
     controller: &QuorumController,
-    image: &MetadataImage,
+    proposal: &Proposal<'_>,
 ) -> Result<(), TablesDisabled> {
-    if image.features().has_tables() {
+    if proposal.state().features().has_tables() {
         return Ok(());
     }
 
-    check_tables_support(controller, image, &[], &[])?;
+    // A voter that has not registered yet is normal in a new cluster, and has a message of its own.
+    let image = proposal.state();
+    let mut voters = proposal.other_voters().unwrap_or_default();
+    voters.retain(|id| image.controller(*id).is_some());
+    check_tables_support(controller, image, &voters)?;
     Err(TablesDisabled::NotFinalized)
 }
 
@@ -104,9 +107,7 @@ pub(crate) fn enable_tables(
         return Err(proposal.abandon(FeatureSupportError::UnknownVoters));
     };
 
-    let image = proposal.state();
-    let retired = &proposal.soft_state().retired_controllers;
-    if check_tables_support(controller, image, &voters, retired).is_err() {
+    if check_tables_support(controller, proposal.state(), &voters).is_err() {
         return Ok(Some(CHECK_INTERVAL));
     }
 
@@ -114,13 +115,13 @@ pub(crate) fn enable_tables(
     Ok(None)
 }
 
-/// Enables tables, at the highest program level that all registered nodes support.
+/// Enables tables, at the highest program level that all voters and brokers support.
 pub(crate) fn push_first_levels(
     config: &ControllerConfig,
     proposal: &mut Proposal<'_>,
 ) -> Result<(), EarlyReturn> {
-    let retired = &proposal.soft_state().retired_controllers;
-    let program_level = first_program_level(config, proposal.state(), retired);
+    let voters = proposal.other_voters().unwrap_or_default();
+    let program_level = first_program_level(config, proposal.state(), &voters);
     if program_level > 1 {
         proposal.push(feature_level_record(Features::PROGRAM, program_level))?;
     }
@@ -131,21 +132,15 @@ fn check_tables_support(
     controller: &QuorumController,
     image: &MetadataImage,
     voters: &[NodeId],
-    retired: &[NodeId],
 ) -> Result<(), TablesDisabled> {
     let version = image.features().metadata_version();
     if !version.has_controller_registration() {
         return Err(TablesDisabled::OldMetadataVersion(version));
     }
 
-    check_feature_support(controller, image, voters, retired, Features::TABLES, 1)
+    check_feature_support(controller, image, voters, Features::TABLES, 1)
         .map_err(TablesDisabled::UnsupportedNode)?;
-    check_program_support(
-        controller,
-        image,
-        voters,
-        retired,
-        first_program_level(controller.config(), image, retired),
-    )
-    .map_err(TablesDisabled::NoCommonProgramLevel)
+    let level = first_program_level(controller.config(), image, voters);
+    check_program_support(controller, image, voters, level)
+        .map_err(TablesDisabled::NoCommonProgramLevel)
 }

@@ -171,13 +171,6 @@ fn check_feature_update(
         return reject(&FeatureSupportError::UnknownVoters.to_string());
     };
 
-    // For Kafka's features, retired controllers count too, because Kafka counts every registered
-    // controller.
-    let retired: &[NodeId] = match name {
-        Features::PROGRAM | Features::TABLES => &proposal.soft_state().retired_controllers,
-        _ => &[],
-    };
-
     if name == Features::PROGRAM {
         let has_tables = proposed.get(Features::TABLES).is_some_and(|level| *level > 0);
         if !has_tables {
@@ -191,12 +184,12 @@ fn check_feature_update(
         if direction != UpgradeType::Upgrade && level > image.program_level() {
             return reject(DOWNGRADE_TO_NEWER_MESSAGE);
         }
-        return check_program_support(controller, image, &voters, retired, level)
+        return check_program_support(controller, image, &voters, level)
             .or_else(|error| reject(&error.to_string()));
     }
 
     // A node that does not support the level could not read the log from then on.
-    check_feature_support(controller, image, &voters, retired, name, level)
+    check_feature_support(controller, image, &voters, name, level)
         .or_else(|error| reject(&error.to_string()))?;
     if name == Features::KRAFT {
         return reject("This feature is finalized by the quorum, not by the controller.");
@@ -319,8 +312,7 @@ pub enum FeatureSupportError {
     /// Nodes run a version of the user's program that does not support the level.
     #[error(
         "Not all nodes support level {level} of the program: {}. Deploy a version that supports it on these nodes, \
-         or unregister those that are gone for good. A controller no longer counts soon after you have removed it from \
-         the voters and stopped it.",
+         or unregister those that are gone for good. A controller counts only while it is a voter.",
         nodes.join(", ")
     )]
     UnsupportedProgramLevel {
@@ -339,8 +331,11 @@ pub enum FeatureSupportError {
     UnknownVoters,
 }
 
-/// Checks that this controller and all other nodes support the level, except the `retired`
-/// controllers. Each of the `voters` must have registered.
+/// Checks that this controller and the other nodes support the level. Each of the `voters` must
+/// have registered.
+///
+/// For Kafka's features, every registered controller counts, as in Kafka. For quorate's own, only
+/// the voters do; `nodes_in_service` gives the reason.
 ///
 /// # Errors
 /// For the first node that does not support the level, or whose support is unknown.
@@ -348,7 +343,6 @@ pub fn check_feature_support(
     controller: &QuorumController,
     image: &MetadataImage,
     voters: &[NodeId],
-    retired: &[NodeId],
     name: &str,
     level: i16,
 ) -> Result<(), FeatureSupportError> {
@@ -371,9 +365,11 @@ pub fn check_feature_support(
     if !image.features().metadata_version().has_controller_registration() {
         return Ok(());
     }
-    let is_checked = |id: NodeId| id != controller.node_id && !retired.contains(&id);
-    for other in image.controllers().filter(|other| is_checked(other.id)) {
-        check_node(&other.features, "Controller", other.id)?;
+    let is_counted = |id| name != Features::TABLES || voters.contains(&id);
+    for other in image.controllers() {
+        if other.id != controller.node_id && is_counted(other.id) {
+            check_node(&other.features, "Controller", other.id)?;
+        }
     }
 
     let unregistered =

@@ -248,7 +248,7 @@ impl Tx<'_> {
             );
             return Err(ApiError::new(ErrorCode::InvalidRequest, message));
         }
-        check_tables_enabled(self.controller, self.image_with_deleted_topics())?;
+        check_tables_enabled(self.controller, self.view.proposal())?;
 
         // Check the size now: the log would refuse the batch only after all entries had been
         // allocated.

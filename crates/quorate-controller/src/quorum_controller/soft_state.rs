@@ -1,7 +1,7 @@
 //! The state of the active controller that is not replicated. It is lost with the leadership.
 
 use quorate_metadata::MetadataImage;
-use quorate_types::{MonoTime, NodeId};
+use quorate_types::MonoTime;
 
 use crate::balancer::BalancerState;
 use crate::client_quotas::ControllerMutationQuotaManager;
@@ -21,9 +21,6 @@ pub struct ControllerSoftState {
     pub(crate) token_secrets: TokenIdsBySecret,
     /// The balancer.
     pub balancer: BalancerState,
-    /// The registered controllers that have left the cluster. A driver may set this list. Retired
-    /// controllers need not support a new level of quorate's own features.
-    pub retired_controllers: Vec<NodeId>,
     pub(crate) user_state: UserLeaderState,
 }
 
@@ -42,7 +39,6 @@ impl ControllerSoftState {
                 config.delegation_tokens.as_ref().map(|tokens| &tokens.secret_key),
             ),
             balancer: BalancerState::default(),
-            retired_controllers: Vec::new(),
             user_state: UserLeaderState::new(now),
         }
     }

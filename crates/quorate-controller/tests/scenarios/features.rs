@@ -347,6 +347,7 @@ fn register_program_broker(cluster: &mut TestController, id: i32, max: i16) -> E
 fn cluster_at_program_level_2() -> TestController {
     let mut cluster = TestController::new();
     register_controller(&mut cluster, 101, program_features(2));
+    cluster.node.log_mut().other_voters = Some(vec![NodeId(101)]);
     cluster.node.fail_over_to(QuorumController::new(crate::cluster::CLUSTER_ID, program_config(4)));
     cluster.advance_time(1000);
     assert_eq!(cluster.image().program_level(), 2, "the highest level that all nodes support");
@@ -360,8 +361,8 @@ fn the_program_level_rises_only_if_all_nodes_in_service_support_it() {
         |cluster: &mut _| update_feature(cluster, Features::PROGRAM, 3, UPGRADE).is_none();
     assert!(!can_upgrade(&mut cluster));
 
-    // A broker still counts if a controller with its id has retired.
-    cluster.node.soft_state_mut().retired_controllers = vec![NodeId(101)];
+    // A broker still counts if a controller with its id has left the voters.
+    cluster.node.log_mut().other_voters = Some(Vec::new());
     assert_eq!(register_program_broker(&mut cluster, 101, 2), NoError);
     assert!(!can_upgrade(&mut cluster));
 
@@ -431,13 +432,12 @@ fn enabling_elr_keeps_the_clusters_minimum_and_other_configurations() {
 }
 
 #[test]
-fn tables_ignore_a_retired_controller_and_the_previous_process_of_the_active_controller() {
+fn tables_ignore_an_observer_and_the_previous_process_of_the_active_controller() {
     let mut cluster = TestController::new();
     for id in [0, 3000] {
         assert_eq!(register_controller(&mut cluster, id, Vec::new()), NoError);
     }
     cluster.node.fail_over_to(QuorumController::new(crate::cluster::CLUSTER_ID, program_config(1)));
-    cluster.node.soft_state_mut().retired_controllers = vec![NodeId(0)];
 
     cluster.advance_time(2000);
     assert!(cluster.image().features().has_tables());

@@ -71,7 +71,6 @@ pub(super) struct CheckedNode<'a> {
     pub(super) replica: &'a mut Replica<KafkaCodec>,
     pub(super) published: &'a PublishedState,
     pub(super) split_brain: &'a SplitBrainDetector,
-    pub(super) retired_controllers: &'a [NodeId],
     pub(super) incarnation_id: Uuid,
     pub(super) connections: &'a mut AcceptedConnections,
 }
@@ -382,7 +381,8 @@ impl CheckedNode<'_> {
             }
             problems.extend(status.and_then(|status| balancer_problem(status, shows_names)));
             report.notes.extend(balancer_notes(&self.published.image, status, shows_names));
-            report.notes.extend(version_notes(&self.published.image, self.retired_controllers));
+            let voters = self.published.view(self.replica).voter_ids();
+            report.notes.extend(version_notes(&self.published.image, &voters));
         }
         report.problems.extend(problems_to_wire(problems));
 

@@ -180,15 +180,8 @@ fn check_upgrade(
     }
 
     let view = ControllerView { replica, image: replica.engine.state() };
-    check_feature_support(
-        view.controller(),
-        view.image,
-        &view.voter_ids(),
-        &[],
-        &update.feature,
-        to.0,
-    )
-    .or_else(|error| reject(&error.to_string()))?;
+    check_feature_support(view.controller(), view.image, &view.voter_ids(), &update.feature, to.0)
+        .or_else(|error| reject(&error.to_string()))?;
 
     if to < from {
         return reject(if is_upgrade {

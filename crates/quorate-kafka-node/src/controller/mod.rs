@@ -24,7 +24,6 @@ mod recovered_brokers;
 mod registration;
 pub(crate) mod request_limits;
 mod requests;
-mod retired_controllers;
 pub(crate) mod scram_users;
 mod split_brain;
 
@@ -61,7 +60,6 @@ use self::published_state::{ControllerView, PublishedState};
 use self::reachability::WorkerReachability;
 pub use self::registration::ControllerRegistrationConfig;
 use self::registration::{ControllerRegistrationManager, registered_endpoints};
-use self::retired_controllers::RetiredControllers;
 use self::split_brain::SplitBrainDetector;
 use crate::codec::KafkaCodec;
 use crate::delta_events::delta_events;
@@ -101,7 +99,6 @@ pub struct ControllerNode {
     split_brain: SplitBrainDetector,
     crash_detector: CrashDetector,
     reachability: WorkerReachability,
-    retired: RetiredControllers,
 
     /// What peers with an empty directory are told, and the name of the listener on which they ask.
     status: Option<(NodeStatus, String)>,
@@ -178,7 +175,6 @@ impl ControllerNode {
             split_brain,
             crash_detector,
             reachability: WorkerReachability::new(now.mono),
-            retired: RetiredControllers::default(),
             status: None,
             is_stopping: false,
             events,
@@ -238,7 +234,6 @@ impl ControllerNode {
             replica: &mut self.replica,
             published: &self.published,
             split_brain: &self.split_brain,
-            retired_controllers: self.retired.ids(),
             incarnation_id: self.registration.incarnation_id(),
             connections: &mut self.clients.connections,
         };
@@ -285,10 +280,9 @@ impl ControllerNode {
                 }
                 ReplicaEvent::Active { epoch } => {
                     self.events.push(NodeEvent::Active { epoch });
-                    self.retired.on_active(now.mono, epoch);
                     self.crash_detector
                         .continue_session_of_fenced_broker(now.mono, &mut self.replica);
-                    self.check_tables_feature(now);
+                    self.check_tables_feature();
                 }
                 ReplicaEvent::Inactive => self.events.push(NodeEvent::Inactive),
 
@@ -414,29 +408,19 @@ impl ControllerNode {
         }
         let published = PublishedMetadata { image: self.published.image.clone(), end };
         self.events.push(KafkaEvent::Published(Box::new(published)));
-        self.check_tables_feature(now);
+        self.check_tables_feature();
     }
 
-    /// Checks at once whether tables can be enabled.
-    /// Called when the published metadata or the retired controllers change, and when this
-    /// controller becomes active.
-    fn check_tables_feature(&mut self, now: Now) {
+    /// Checks at once whether tables can be enabled. Called when the published metadata changes,
+    /// and when this controller becomes active.
+    fn check_tables_feature(&mut self) {
         if self.is_stopping {
             return;
         }
 
         let image = &self.published.image;
         if self.config().supports_tables() && !image.features().has_tables() && self.is_active() {
-            self.report_retired_controllers(now);
             self.replica.engine.make_task_due(ControllerTask::EnableTables);
-        }
-    }
-
-    /// Only the node sees which controllers still fetch.
-    fn report_retired_controllers(&mut self, now: Now) {
-        let retired = self.retired.find(now.mono, self.view());
-        if let Some(soft) = self.replica.engine.soft_state_mut() {
-            soft.retired_controllers = retired;
         }
     }
 
@@ -526,9 +510,6 @@ impl Node for ControllerNode {
     fn drive(&mut self, now: Now) {
         self.clients.connections.set_time(now.mono);
         self.detect_crashes(now.mono);
-        if self.retired.update_if_due(now.mono, self.published.view(&self.replica)) {
-            self.check_tables_feature(now);
-        }
         self.replica.begin_round(now);
         self.clients.respond_to_failed_logins(now.mono);
         while self.replica.continue_round(now) {
@@ -582,9 +563,8 @@ impl Node for ControllerNode {
         let mut node = node_metrics(now, &self.replica, &self.split_brain, event_loop);
         node.requests = self.clients.connections.request_metrics();
 
-        let mut controller =
+        let controller =
             controller_metrics(now, &self.replica, &self.published, self.events.counts);
-        controller.retired_controllers = self.retired.ids().to_vec();
         let kraft_version = self.quorum().raft().kraft_version();
         Some(KafkaMetrics {
             controller: Some(controller),

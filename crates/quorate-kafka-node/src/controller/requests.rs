@@ -52,9 +52,6 @@ impl ControllerNode {
         }
 
         self.crash_detector.watch_sender(now.mono, &admitted, view, &mut self.events);
-        if let Request::FetchSnapshot(fetch) = &admitted.request {
-            self.retired.on_fetch_snapshot(now.mono, NodeId(fetch.replica_id), view.image);
-        }
         let handover = self.reachability.on_request(now.mono, &admitted, view, &mut self.events);
         if let Some((successor, reason)) = handover {
             self.replica.quorum.hand_over(now, successor, &reason);
@@ -225,8 +222,6 @@ impl ControllerNode {
         mut request: UpdateFeaturesRequest,
         context: RequestContext,
     ) {
-        self.report_retired_controllers(now);
-
         let id = CommandId(self.pending.next_id());
         match self.kraft_version_upgrades.begin(now, id, &mut request, &mut self.replica) {
             Ok(()) => self.submit_operation(id, to, body, request.into(), context),

@@ -13,30 +13,29 @@ const MAX_NAMED: usize = 5;
 /// same levels, and the highest is finalized. These notes do not count as problems, because a
 /// rolling upgrade waits for a healthy cluster between its steps.
 ///
-/// The `retired` controllers are left out, because they do not block an upgrade.
-pub fn version_notes(image: &MetadataImage, retired: &[NodeId]) -> Vec<String> {
+/// Controllers that are not `voters` are left out, because they do not block an upgrade.
+pub fn version_notes(image: &MetadataImage, voters: &[NodeId]) -> Vec<String> {
     if !image.features().has_tables() {
         return Vec::new();
     }
 
-    let program = note(image, retired, "the program", Features::PROGRAM, image.program_level());
+    let program = note(image, voters, "the program", Features::PROGRAM, image.program_level());
     let own =
-        note(image, retired, "quorate", Features::TABLES, image.features().level(Features::TABLES));
+        note(image, voters, "quorate", Features::TABLES, image.features().level(Features::TABLES));
     program.into_iter().chain(own).collect()
 }
 
 fn note(
     image: &MetadataImage,
-    retired: &[NodeId],
+    voters: &[NodeId],
     subject: &str,
     feature: &str,
     level: i16,
 ) -> Option<String> {
     let mut nodes_by_range: BTreeMap<VersionRange, Vec<NodeFeatures<'_>>> = BTreeMap::new();
 
-    // A standby knows of no retired controllers. But a node that is too old for the cluster's level
-    // cannot be running.
-    for node in nodes_in_service(image, retired).filter(|node| node.range(feature).max >= level) {
+    // A node that is too old for the cluster's level cannot be running.
+    for node in nodes_in_service(image, voters).filter(|node| node.range(feature).max >= level) {
         nodes_by_range.entry(node.range(feature)).or_default().push(node);
     }
 

@@ -119,9 +119,6 @@ pub struct ControllerMetrics {
     pub balancer: Option<BalancerStatus>,
     /// The time that each plugin has taken on the event loop, by name.
     pub plugin_times: BTreeMap<&'static str, PluginTime>,
-    /// The registered controllers that are not voters and no longer fetch; only on the active
-    /// controller.
-    pub retired_controllers: Vec<NodeId>,
     /// The last applied record, committed or not, and its append time.
     pub last_applied: Option<(Offset, WallTime)>,
     /// Counters since the start.

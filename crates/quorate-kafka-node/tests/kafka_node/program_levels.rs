@@ -10,7 +10,7 @@ use quorate_controller::{ApiError, ControllerConfig, Plugins, feature_upgrade};
 use quorate_kafka_node::health::version_notes;
 use quorate_metadata::{Features, Table};
 use quorate_protocol::messages::{
-    ControllerRegistrationRequest, FetchSnapshotRequest, Request, Response, UpdateFeaturesRequest,
+    ControllerRegistrationRequest, Request, Response, UpdateFeaturesRequest,
 };
 use quorate_protocol::records::Feature;
 use quorate_storage::LogFiles;
@@ -86,7 +86,8 @@ fn finalize(cluster: &mut TestCluster, level: i16) -> Result<(), String> {
 }
 
 fn notes(cluster: &TestCluster) -> String {
-    version_notes(cluster.image(cluster.active_controller().unwrap()).unwrap(), &[]).concat()
+    let voters = [1, 2, 3].map(controller);
+    version_notes(cluster.image(cluster.active_controller().unwrap()).unwrap(), &voters).concat()
 }
 
 #[track_caller]
@@ -165,81 +166,24 @@ fn a_level_is_finalized_only_when_no_old_node_is_registered_and_is_never_lowered
 }
 
 #[test]
-fn a_controller_counts_until_it_has_left_the_voters_and_stopped_fetching() {
+fn a_controller_counts_only_while_it_is_a_voter_and_an_old_observer_stops() {
     let mut cluster = new_cluster(&[1..=2, 1..=2, 1..=1], 0);
     let old = controller(3);
-    let assert_blocked = |cluster: &mut TestCluster| {
-        assert!(finalize(cluster, 2).unwrap_err().contains("controller 3 supports level 1"));
-    };
 
     // A silent voter.
     cluster.kill(old);
     cluster.run_for(SETTLE);
-    assert_blocked(&mut cluster);
+    assert!(finalize(&mut cluster, 2).unwrap_err().contains("controller 3 supports level 1"));
 
     // An observer that fetches.
     remove_from_voters(&mut cluster, old);
     deploy(&mut cluster, old, 1..=1);
-    assert_blocked(&mut cluster);
+    let notes = version_notes(cluster.image(old).unwrap(), &[controller(1), controller(2)]);
+    assert!(notes.concat().contains("quorate features finalize 2"), "{notes:?}");
 
-    // A new leader cannot know yet whether the observer runs.
-    cluster.kill(old);
-    let active = cluster.active_controller().unwrap();
-    cluster.kill(active);
-    cluster.start(active);
-    cluster.wait_until_ready();
-    assert_blocked(&mut cluster);
-
-    cluster.run_for(SETTLE);
-    let image = cluster.image(active).unwrap();
-    assert!(version_notes(image, &[old]).concat().contains("quorate features finalize 2"));
     finalize(&mut cluster, 2).unwrap();
-    assert_eq!(notes(&cluster), "");
-
-    deploy(&mut cluster, old, 1..=1);
+    cluster.run_for(SETTLE);
     assert_stopped(&cluster, old, "start a version that supports level 2");
-}
-
-#[test]
-fn a_controller_that_downloads_a_snapshot_is_not_retired() {
-    let mut cluster = new_cluster(&[1..=2, 1..=2, 1..=1], 0);
-    let old = controller(3);
-    cluster.kill(old);
-    cluster.run_for(SETTLE);
-    remove_from_voters(&mut cluster, old);
-    cluster.run_for(SETTLE);
-
-    let fetch = FetchSnapshotRequest { replica_id: old.0, ..Default::default() };
-    cluster.call(cluster.active_controller().unwrap(), &fetch.into()).unwrap();
-    assert!(finalize(&mut cluster, 2).unwrap_err().contains("controller 3 supports level 1"));
-
-    cluster.run_for(SETTLE);
-    finalize(&mut cluster, 2).unwrap();
-}
-
-#[test]
-fn the_controller_of_a_split_node_retires_when_its_broker_is_upgraded() {
-    let mut cluster = new_cluster(&[1..=1], 1);
-    let active = controller(1);
-    let mut registration =
-        ControllerRegistrationRequest { controller_id: broker(1).0, ..Default::default() };
-    for (name, range) in &cluster.image(active).unwrap().controller(active).unwrap().features {
-        registration.features.push(Feature {
-            name: name.clone(),
-            min_supported_version: range.min,
-            max_supported_version: range.max,
-            ..Default::default()
-        });
-    }
-    cluster.call(active, &registration.into()).unwrap();
-
-    // With equal levels, this could be a combined node that is an observer.
-    deploy(&mut cluster, active, 1..=2);
-    let blocker = format!("controller {} supports level 1", broker(1));
-    assert!(finalize(&mut cluster, 2).unwrap_err().contains(&blocker));
-
-    deploy(&mut cluster, broker(1), 1..=2);
-    finalize(&mut cluster, 2).unwrap();
 }
 
 #[test]

@@ -132,16 +132,16 @@ fn a_voter_that_has_never_run_delays_it() {
 }
 
 #[test]
-fn a_retired_controller_without_a_manager_does_not_prevent_it() {
+fn an_observer_without_a_manager_does_not_prevent_it_and_stops() {
     let (mut cluster, _) = TestCluster::running(3, 0);
+    let old = controller(3);
     (1..=2).for_each(|n| restart_with_tables(&mut cluster, controller(n)));
     assert!(!is_finalized_soon(&mut cluster));
-    remove_from_voters(&mut cluster, controller(3));
-    cluster.run_for(Duration::from_secs(10));
-    assert!(!is_finalized_soon(&mut cluster), "the controller still fetches");
 
-    cluster.kill(controller(3));
-    cluster.run_for(Duration::from_secs(5));
+    cluster.allow_faults();
+    remove_from_voters(&mut cluster, old);
+    assert!(cluster.run_until(Duration::from_secs(10), |cluster| !cluster.is_running(old)));
+    assert!(cluster.failure(old).unwrap().to_string().contains("this controller has no manager"));
     assert!(is_finalized_soon(&mut cluster));
 }
 

@@ -205,7 +205,7 @@ pub(crate) fn plan_topic(
 ) -> Result<(TopicPlan, BTreeMap<String, String>), ApiError> {
     let config = new_topic_configs(topic)?;
     if config.contains_key(SINGLE_OWNER_CONFIG) {
-        check_shards_enabled(controller, proposal.state())?;
+        check_shards_enabled(controller, proposal)?;
     }
 
     let stored = config.iter().filter(|(name, _)| *name != SINGLE_OWNER_CONFIG);
@@ -220,14 +220,14 @@ pub(crate) fn plan_topic(
 
 fn check_shards_enabled(
     controller: &QuorumController,
-    image: &MetadataImage,
+    proposal: &Proposal<'_>,
 ) -> Result<(), ApiError> {
     if !controller.config().supports_tables() {
         let message =
             format!("{SINGLE_OWNER_CONFIG} needs quorate.shards.enable=true on all controllers.");
         return Err(ApiError::new(ErrorCode::InvalidConfig, message));
     }
-    Ok(check_tables_enabled(controller, image)?)
+    Ok(check_tables_enabled(controller, proposal)?)
 }
 
 /// Applies the operator's policy to a valid topic whose replicas are chosen.

@@ -196,11 +196,6 @@ impl NodeReport for ControllerReport {
                 .controller
                 .as_ref()
                 .and_then(|controller| controller.balancer.as_ref()),
-            retired_controllers: self
-                .metrics
-                .controller
-                .as_ref()
-                .map_or(&[], |controller| &controller.retired_controllers),
             changes,
         };
         Some(status.to_json().to_string())

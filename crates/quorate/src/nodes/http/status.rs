@@ -43,14 +43,13 @@ pub(super) struct Status<'a> {
     pub(super) partitions: &'a PartitionHealth,
     /// `None` on a standby.
     pub(super) balancer: Option<&'a BalancerStatus>,
-    /// Empty on a standby.
-    pub(super) retired_controllers: &'a [NodeId],
     pub(super) changes: Vec<LoggedChange>,
 }
 
 impl Status<'_> {
     pub(super) fn to_json(&self) -> Value {
         let problems = self.problems();
+        let voters: Vec<NodeId> = self.quorum.voters.iter().map(|voter| voter.id).collect();
         let change = |change: &LoggedChange| json!({ "time": change.time.0, "text": change.text(), "isWarning": change.is_warning });
 
         json!({
@@ -72,7 +71,7 @@ impl Status<'_> {
             },
             "shards": self.shards_json(),
             "balancer": Value::from_iter(balancer_notes(self.image, self.balancer, self.shows_names)),
-            "versions": version_notes(self.image, self.retired_controllers),
+            "versions": version_notes(self.image, &voters),
             "changes": Value::from_iter(self.changes.iter().map(change)),
         })
     }
