@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::time::Duration;
 
+use quorate_engine::__private::SnapshotTrigger;
 use quorate_engine::{
-    BackgroundJob, CommandId, Engine, EngineConfig, EngineError, EngineOutput, RaftEngine,
+    BackgroundJob, CommandId, Engine, EngineConfig, EngineError, EngineOutput, Priority, RaftEngine,
 };
 use quorate_metadata::{
     InvalidRecord, MetadataImage, SnapshotLoadError, decode_snapshot, encode_snapshot,
@@ -21,6 +22,7 @@ use quorate_types::{
     WallTime,
 };
 
+use crate::quorum_controller::command::queue_deadline;
 use crate::{
     ControllerCommand, ControllerSoftState, ControllerTask, QuorumController, failure_response,
 };
@@ -40,9 +42,14 @@ const BATCH_OVERHEAD_BYTES: u64 = 61;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RaftControllerConfig {
-    /// The node writes a snapshot when its log has grown by this many bytes since the last one. The
-    /// default is 20 MiB, as for Kafka's `metadata.log.max.record.bytes.between.snapshots`.
+    /// The node writes a snapshot when its log has grown by this many bytes since the last one, and
+    /// by the size of that snapshot. Zero disables this limit. The default is 20 MiB, as for
+    /// Kafka's `metadata.log.max.record.bytes.between.snapshots`.
     pub max_bytes_between_snapshots: u64,
+    /// The node also writes a snapshot this long after the last one, if there are new records. Zero
+    /// disables this limit. The default is one hour, as for Kafka's
+    /// `metadata.log.max.snapshot.interval.ms`.
+    pub max_snapshot_interval: Duration,
     /// The limit for the encoded records of one batch. A request that cannot be split into smaller
     /// batches fails with POLICY_VIOLATION. The default is 8 MiB, as in Kafka.
     ///
@@ -57,7 +64,8 @@ pub struct RaftControllerConfig {
 impl Default for RaftControllerConfig {
     fn default() -> RaftControllerConfig {
         RaftControllerConfig {
-            max_bytes_between_snapshots: 20 << 20,
+            max_bytes_between_snapshots: SnapshotTrigger::DEFAULT_MAX_BYTES,
+            max_snapshot_interval: SnapshotTrigger::DEFAULT_MAX_INTERVAL,
             max_batch_bytes: 8 << 20,
             engine: EngineConfig::default(),
         }
@@ -182,8 +190,8 @@ pub struct RaftController<T> {
     config: RaftControllerConfig,
     /// The value in Raft at the latest round.
     kraft_version: KRaftVersion,
-    bytes_since_snapshot: u64,
-    /// Where the log had grown enough. A snapshot is due once this offset is committed.
+    snapshot_trigger: SnapshotTrigger,
+    /// The end of the log when a snapshot became due. It is written once this offset is committed.
     next_snapshot_end: Option<Offset>,
 
     incarnation: IncarnationId,
@@ -213,9 +221,14 @@ impl<T> RaftController<T> {
         RaftController {
             incarnation: IncarnationId(rng.uuid()),
             engine: RaftEngine::new(controller, rng, config.engine.clone()),
+            snapshot_trigger: SnapshotTrigger::new(
+                config.max_bytes_between_snapshots,
+                SnapshotTrigger::DEFAULT_EXPANSION_FACTOR,
+                config.max_snapshot_interval,
+                MonoTime::ZERO,
+            ),
             config,
             kraft_version: KRaftVersion::STATIC,
-            bytes_since_snapshot: 0,
             next_snapshot_end: None,
             is_registering: false,
             registration_epoch: Epoch(0),
@@ -230,7 +243,8 @@ impl<T> RaftController<T> {
     /// unless the node stops first. A successful response comes after the commit of its records.
     ///
     /// Heartbeats overtake the requests of clients, and a request that is still queued when its own
-    /// timeout ends fails with REQUEST_TIMED_OUT.
+    /// timeout ends fails with REQUEST_TIMED_OUT. Requests wait in the queue while 16 MiB of
+    /// records are uncommitted. A heartbeat then fails too, but keeps its broker alive.
     pub fn submit(&mut self, command: ControllerCommand, reply_to: T) {
         let request = command.request.clone();
         let id = self.queue(command);
@@ -260,16 +274,16 @@ impl<T> RaftController<T> {
         raft: &mut StoredRaft<S>,
     ) -> Result<(), RaftControllerError> {
         self.kraft_version = raft.raft().kraft_version();
-        self.apply_committed(raft)?;
+        self.apply_committed(now, raft)?;
 
         // A node whose engine has failed must neither save its state nor register.
         self.collect_outputs(raft.raft().leader())?;
-        self.save_snapshot_if_due(raft)?;
+        self.save_snapshot_if_due(now, raft)?;
         self.register_if_due(now, raft.raft());
 
         self.engine.process(now, wall_time, raft.raft_mut(), |records| {
             let bytes = encode_batch(records, self.config.max_batch_bytes)?;
-            self.bytes_since_snapshot += bytes.len() as u64 + BATCH_OVERHEAD_BYTES;
+            self.snapshot_trigger.add_applied_bytes(bytes.len() as u64 + BATCH_OVERHEAD_BYTES);
             Some(S::Payload::from_chunk(bytes))
         });
         while let Some(event) = self.soft_state_mut().and_then(|soft| soft.balancer.take_event()) {
@@ -319,7 +333,13 @@ impl<T> RaftController<T> {
 
     fn queue(&mut self, mut command: ControllerCommand) -> CommandId {
         command.context.kraft_version = self.kraft_version;
-        let expires_at = command.expires_at();
+
+        // No command runs while the backlog is full, but a heartbeat that expires in the queue
+        // still extends its session. Otherwise a heavy load would fence live brokers.
+        let expires_at = match command.priority() {
+            Priority::Heartbeat => queue_deadline(&command, self.engine().controller().config()),
+            _ => command.expires_at(),
+        };
 
         self.last_command.0 += 1;
         self.engine.submit(self.last_command, command.priority(), command, expires_at);
@@ -330,6 +350,7 @@ impl<T> RaftController<T> {
     /// controller has applied its records when it created them.
     fn apply_committed<S: RaftStorage>(
         &mut self,
+        now: MonoTime,
         raft: &mut StoredRaft<S>,
     ) -> Result<(), RaftControllerError> {
         while let Some(unapplied) = self.engine.unapplied_offsets()
@@ -341,7 +362,7 @@ impl<T> RaftController<T> {
                         RaftControllerError::InvalidSnapshot { id, error: Box::new(error) }
                     })?;
                     self.engine.install_snapshot(snapshot.image, id);
-                    self.bytes_since_snapshot = 0;
+                    self.snapshot_trigger.restart_snapshot_schedule(now, snapshot.size_bytes);
                     self.next_snapshot_end = None;
                 }
 
@@ -354,7 +375,8 @@ impl<T> RaftController<T> {
                         RaftControllerError::InvalidBatch { base: batch.base, error }
                     })?;
                     self.engine.apply_committed(vec![batch.with_payload(records)]);
-                    self.bytes_since_snapshot += bytes.len() as u64 + BATCH_OVERHEAD_BYTES;
+                    self.snapshot_trigger
+                        .add_applied_bytes(bytes.len() as u64 + BATCH_OVERHEAD_BYTES);
                 }
             }
         }
@@ -363,13 +385,12 @@ impl<T> RaftController<T> {
 
     fn save_snapshot_if_due<S: RaftStorage>(
         &mut self,
+        now: MonoTime,
         raft: &mut StoredRaft<S>,
     ) -> Result<(), RaftStorageError> {
         // A leader counts its batches before their commit, and the snapshot must contain them.
-        if self.next_snapshot_end.is_none()
-            && self.bytes_since_snapshot >= self.config.max_bytes_between_snapshots.max(1)
-        {
-            self.bytes_since_snapshot = 0;
+        if self.next_snapshot_end.is_none() && self.snapshot_trigger.is_snapshot_due(now) {
+            self.snapshot_trigger.on_snapshot_started(now);
             self.next_snapshot_end = Some(self.engine().last_applied().0);
         }
         let Some(due_end) = self.next_snapshot_end else { return Ok(()) };
@@ -383,7 +404,10 @@ impl<T> RaftController<T> {
 
         self.next_snapshot_end = None;
         match encode_snapshot(&snapshot) {
-            Ok(bytes) => raft.save_snapshot(snapshot.end, &bytes)?,
+            Ok(bytes) => {
+                raft.save_snapshot(snapshot.end, &bytes)?;
+                self.snapshot_trigger.on_snapshot_written(bytes.len() as u64);
+            }
             // All nodes have the same metadata, so stopping would end the whole cluster.
             Err(error) => tracing::error!(
                 target: "quorate.events",

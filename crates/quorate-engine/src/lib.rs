@@ -132,6 +132,7 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+mod append_backlog;
 mod applied_state;
 mod background_job;
 mod command_queue;
@@ -151,6 +152,7 @@ mod raft_engine;
 mod round;
 #[cfg(feature = "test-util")]
 mod single_node;
+mod snapshot_trigger;
 mod state_machine;
 mod stats;
 #[cfg(feature = "tracing")]
@@ -173,6 +175,14 @@ pub use raft_engine::RaftEngine;
 pub use single_node::SingleNode;
 pub use state_machine::{ApplyError, DecodedBatch, ReplicatedState, TransactionMarker};
 pub use stats::EngineStats;
+
+/// The rules that quorate's own nodes share with `RaftController`. This module can change in any
+/// release.
+#[doc(hidden)]
+pub mod __private {
+    pub use crate::append_backlog::AppendBacklog;
+    pub use crate::snapshot_trigger::SnapshotTrigger;
+}
 
 /// Runs the code in the README as a doctest.
 #[cfg(doctest)]

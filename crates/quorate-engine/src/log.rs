@@ -31,6 +31,9 @@ pub trait Log<R> {
 
     /// The size of the records that wait for the disk or for a majority, if the log knows it. The
     /// engine handles no command while these records and its waiting responses take 16 MiB.
+    ///
+    /// Include the appends that are not flushed yet. They then count towards the
+    /// [limit of a round](crate::EngineConfig::max_round_bytes).
     fn backlog_bytes(&self) -> usize {
         0
     }

@@ -232,11 +232,20 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         let log_end = self.leader.speculative.end();
         while let Some(kind) = self.next_job(round) {
             self.record_job_start(&kind);
+            let is_command = matches!(kind, JobKind::Command(_));
+            let (round_bytes, backlog_bytes) = (round.bytes, self.log.backlog_bytes());
             if let JobKind::Command(command) = &kind {
                 round.bytes = round.bytes.saturating_add(command.size);
             }
             let job = Job { kind, progress: None, has_appended: false, log_end };
             self.run_controller_job(round, job)?;
+
+            // The controller's sizes are optional, and a small command can have large records.
+            // Without the log's sizes, one round could exceed the limit of the backlog many times.
+            if is_command {
+                let appended = self.log.backlog_bytes().saturating_sub(backlog_bytes);
+                round.bytes = round.bytes.max(round_bytes.saturating_add(appended));
+            }
         }
 
         if can_run_step && let Some(job) = self.leader.paused_jobs.pop_front() {

@@ -78,7 +78,6 @@
 #![forbid(unsafe_code)]
 
 pub mod accepted_connections;
-mod append_backlog;
 pub mod background;
 pub mod batch_cache;
 pub mod bootstrap;
@@ -99,7 +98,6 @@ pub mod responder;
 mod response_timer;
 pub mod sasl_logins;
 mod snapshot_files;
-mod snapshot_trigger;
 pub mod snapshots;
 pub mod startup;
 pub mod storage_monitor;

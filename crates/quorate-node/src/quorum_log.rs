@@ -115,7 +115,7 @@ impl<C: Codec> Log<RecordOf<C>> for QuorumLog<'_, C> {
     }
 
     fn backlog_bytes(&self) -> usize {
-        self.backlog_bytes
+        self.backlog_bytes + self.appended_bytes + self.buffer.len()
     }
 
     fn other_voters(&self) -> Option<Vec<NodeId>> {

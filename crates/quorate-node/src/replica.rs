@@ -13,6 +13,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use quorate_engine::__private::AppendBacklog;
 use quorate_engine::{
     BackgroundJob, CommandError, CommandHandler, CommandId, DecodedBatch, Engine, EngineConfig,
     EngineError, EngineOutput, ErrorCause, ReplicatedState,
@@ -24,7 +25,6 @@ use quorate_protocol::snapshot::SnapshotHeader;
 use quorate_raft::{PersistentState, PersistentStateError, ReadId};
 use quorate_types::{Epoch, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, WallTime, catch_panic};
 
-use crate::append_backlog::AppendBacklog;
 use crate::batch_cache::EncodedBatch;
 pub use crate::codec_error::CodecError;
 use crate::connection_pool::ConnIdAllocator;

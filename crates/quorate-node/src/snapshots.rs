@@ -18,13 +18,13 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_engine::__private::SnapshotTrigger;
 use quorate_storage::Retention;
 use quorate_types::{Backoff, MonoTime, Offset, OffsetAndEpoch, Rng};
 
 use crate::disk::{DiskJob, DiskJobError};
 use crate::io::Now;
 use crate::replica::CodecError;
-use crate::snapshot_trigger::SnapshotTrigger;
 
 /// The interval between two cleanups.
 const CLEAN_INTERVAL: Duration = Duration::from_secs(60);
@@ -63,7 +63,7 @@ impl Default for SnapshotConfig {
     fn default() -> SnapshotConfig {
         SnapshotConfig {
             max_bytes_between_snapshots: SnapshotTrigger::DEFAULT_MAX_BYTES,
-            expansion_factor: 1,
+            expansion_factor: SnapshotTrigger::DEFAULT_EXPANSION_FACTOR,
             max_interval: SnapshotTrigger::DEFAULT_MAX_INTERVAL,
             retention: Retention::default(),
             clean_every: CLEAN_INTERVAL,

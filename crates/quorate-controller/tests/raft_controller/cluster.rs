@@ -10,6 +10,7 @@ use quorate_controller::{
 };
 use quorate_metadata::Table;
 use quorate_protocol::messages::{Request, Response};
+use quorate_raft::rpc::{FetchResult, PeerResponse};
 use quorate_raft::{
     Config, Destination, DiskOp, OutboundId, RaftInput, RaftOutput, RequestId, StorageIdentity,
     StoredRaft,
@@ -73,6 +74,9 @@ pub struct Cluster {
     /// Whether messages are lost, duplicated and reordered.
     pub is_lossy: bool,
     pub isolated: BTreeSet<NodeId>,
+    /// How fast records reach each follower, and until when its link is busy.
+    pub bytes_per_second: Option<u64>,
+    busy_until: BTreeMap<NodeId, MonoTime>,
     /// By the time of their arrival, and the order of sending.
     messages: BTreeMap<(MonoTime, u64), (Address, Message)>,
     sent_count: u64,
@@ -94,6 +98,8 @@ impl Cluster {
             nodes: BTreeMap::new(),
             is_lossy: false,
             isolated: BTreeSet::new(),
+            bytes_per_second: None,
+            busy_until: BTreeMap::new(),
             messages: BTreeMap::new(),
             sent_count: 0,
             callers: Vec::new(),
@@ -241,9 +247,10 @@ impl Cluster {
                     // The test's own voter changes have no caller.
                     let Some(&(caller, call)) = self.callers.get(to.0 as usize) else { continue };
                     let response = node.raft.peer_response(to, body)?.unwrap();
+                    let transfer_time = self.transfer_time(caller.id, &response);
                     for delay in self.delays(from, Some(caller)) {
                         let input = RaftInput::Response { call, result: Ok(response.clone()) };
-                        self.send(Some(caller), delay, Message::Raft(input));
+                        self.send(Some(caller), delay + transfer_time, Message::Raft(input));
                     }
                 }
                 RaftOutput::Disk { op: DiskOp::InstallSnapshot { .. }, .. } => {
@@ -279,6 +286,21 @@ impl Cluster {
 
     fn address(&self, id: NodeId) -> Option<Address> {
         self.disks.get(&id).map(|(address, _)| *address)
+    }
+
+    /// The time until the link has carried a response, behind the earlier ones.
+    fn transfer_time(&mut self, to: NodeId, response: &PeerResponse<Vec<u8>>) -> Duration {
+        let Some(rate) = self.bytes_per_second else { return Duration::ZERO };
+        let mut bytes = 0;
+        if let PeerResponse::Fetch(fetch) = response
+            && let FetchResult::Records(batches) = &fetch.body
+        {
+            bytes = batches.iter().map(|batch| batch.payload.len() as u64).sum();
+        }
+
+        let until = self.busy_until.entry(to).or_default();
+        *until = self.now.max(*until) + Duration::from_micros(bytes * 1_000_000 / rate);
+        until.since(self.now)
     }
 
     /// The delay of each copy of a message.

@@ -1,5 +1,6 @@
 //! `RaftController` on `StoredRaft`, with a network and disks in memory.
 
+mod backlog;
 mod cluster;
 mod disk;
 mod faults;
@@ -11,9 +12,11 @@ use quorate_controller::{ApiError, Plugins, feature_upgrade};
 use quorate_metadata::Features;
 use quorate_protocol::messages::broker_registration::Feature;
 use quorate_protocol::messages::{
-    BrokerRegistrationRequest, ProduceRequest, Request, Response, UpdateFeaturesRequest,
+    BrokerHeartbeatRequest, BrokerRegistrationRequest, ProduceRequest, Request, Response,
+    UpdateFeaturesRequest,
 };
-use quorate_raft::{RaftBatch, RaftStorage};
+use quorate_raft::rpc::{self, RemoveVoterRequest};
+use quorate_raft::{RaftBatch, RaftInput, RaftStorage, RequestId};
 use quorate_types::{ErrorCode, IncarnationId, NodeId, Offset, VersionRange};
 
 use crate::cluster::{CLUSTER_ID, Checked, Cluster, Store, VALUES, put_request};
@@ -53,6 +56,37 @@ fn put(cluster: &mut Cluster, id: NodeId, key: u64, value: &str) -> Result<(), A
         Some(Response::CallManager(response)) => decode_response::<Store>(response),
         other => panic!("{other:?}"),
     }
+}
+
+/// The registration of a broker that supports all that the controllers support.
+fn registration(cluster: &mut Cluster, broker_id: i32) -> BrokerRegistrationRequest {
+    let ranges = cluster.config.feature_ranges();
+    BrokerRegistrationRequest {
+        broker_id,
+        cluster_id: CLUSTER_ID.into(),
+        features: ranges.iter().map(|(name, levels)| Feature::new(name, *levels)).collect(),
+        log_dirs: vec![cluster.rng.uuid()],
+        ..Default::default()
+    }
+}
+
+/// The heartbeat of a registered broker that has applied all that controller `id` has.
+fn heartbeat(cluster: &Cluster, id: NodeId, broker_id: i32) -> BrokerHeartbeatRequest {
+    let controller = &cluster.nodes[&id].controller;
+    BrokerHeartbeatRequest {
+        broker_id,
+        broker_epoch: controller.image().broker(NodeId(broker_id)).unwrap().epoch.0,
+        current_metadata_offset: controller.engine().stable_end().0 - 1,
+        ..Default::default()
+    }
+}
+
+/// Registers and unfences a broker.
+fn add_broker(cluster: &mut Cluster, active: NodeId, broker_id: i32) {
+    let request = registration(cluster, broker_id);
+    assert_eq!(error_codes(call(cluster, active, request)), []);
+    let request = heartbeat(cluster, active, broker_id);
+    assert_eq!(error_codes(call(cluster, active, request)), []);
 }
 
 fn error_codes(response: Option<Response>) -> Vec<ErrorCode> {
@@ -107,14 +141,21 @@ fn the_bytes_of_the_log_count_towards_a_snapshot_on_every_node_and_across_restar
 }
 
 #[test]
-fn an_interval_of_zero_writes_a_snapshot_after_each_commit() {
+fn an_idle_cluster_writes_a_snapshot_by_age() {
     let mut cluster = Cluster::format(1);
+    assert_eq!(cluster.limits.max_snapshot_interval, Duration::from_secs(3_600));
+    cluster.limits.max_snapshot_interval = Duration::from_secs(30);
     cluster.limits.max_bytes_between_snapshots = 0;
-    let active = start(&mut cluster);
-    put(&mut cluster, active, 1, "a").unwrap();
+    start(&mut cluster);
 
-    let node = &cluster.nodes[&active];
-    assert_eq!(node.raft.snapshot_end(), node.controller.engine().stable_end());
+    // The start has taken six seconds.
+    let mut snapshot_end = Offset::ZERO;
+    for (seconds, is_newer) in [(22, false), (4, true), (26, false), (4, true)] {
+        run_for(&mut cluster, seconds).unwrap();
+        let ends = cluster.nodes.values().map(|node| node.raft.snapshot_end());
+        assert!(ends.clone().all(|end| (end > snapshot_end) == is_newer), "at {:?}", cluster.now);
+        snapshot_end = ends.max().unwrap();
+    }
 }
 
 #[test]
@@ -123,15 +164,9 @@ fn a_broker_must_support_the_kraft_version_of_the_quorum() {
     let active = start(&mut cluster);
 
     for (max, expected) in [(0, vec![ErrorCode::UnsupportedVersion]), (1, Vec::new())] {
-        let mut ranges = cluster.config.feature_ranges();
-        ranges.insert(Features::KRAFT.into(), VersionRange { min: 0, max });
-        let request = BrokerRegistrationRequest {
-            broker_id: 11,
-            cluster_id: CLUSTER_ID.into(),
-            features: ranges.iter().map(|(name, levels)| Feature::new(name, *levels)).collect(),
-            log_dirs: vec![cluster.rng.uuid()],
-            ..Default::default()
-        };
+        let mut request = registration(&mut cluster, 11);
+        request.features.retain(|feature| feature.name != Features::KRAFT);
+        request.features.push(Feature::new(Features::KRAFT, VersionRange { min: 0, max }));
         assert_eq!(error_codes(call(&mut cluster, active, request)), expected);
     }
 }
@@ -160,6 +195,30 @@ fn restarted_nodes_register_their_levels_and_an_old_version_stops_after_the_upgr
     cluster.start_nodes().unwrap();
     let failure = run_for(&mut cluster, 6).unwrap_err();
     assert!(failure.contains("has finalized level 2"), "{failure}");
+}
+
+#[test]
+fn a_removed_controller_does_not_block_an_upgrade() {
+    let plugins = |max| Plugins::default().with_manager(Store).with_program_levels(1..=max);
+    let mut cluster = Cluster::format(1);
+    cluster.config.plugins = plugins(1);
+    start(&mut cluster);
+
+    cluster.config.plugins = plugins(2);
+    cluster.nodes.clear();
+    let (voter, _) = cluster.disks.remove(&NodeId(3)).unwrap();
+    let active = start(&mut cluster);
+    let upgrade = UpdateFeaturesRequest {
+        feature_updates: vec![feature_upgrade(Features::PROGRAM, 2)],
+        ..Default::default()
+    };
+    let refusal = format!("{:?}", call(&mut cluster, active, upgrade.clone()));
+    assert!(refusal.contains("controller 3 supports level 1"), "{refusal}");
+
+    let body = rpc::Request::RemoveVoter(RemoveVoterRequest { voter, replacement: None });
+    cluster.handle(active, RaftInput::Request { from: RequestId(u64::MAX), body }).unwrap();
+    run_for(&mut cluster, 2).unwrap();
+    assert_eq!(error_codes(call(&mut cluster, active, upgrade)), []);
 }
 
 #[test]

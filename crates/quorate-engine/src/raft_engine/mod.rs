@@ -7,10 +7,11 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
-use quorate_raft::{DiskOp, Raft, RaftBatch, RaftInput, RaftOutput, ReadId, Role};
+use quorate_raft::{DiskOp, Raft, RaftBatch, RaftInput, RaftOutput, RaftPayload, ReadId, Role};
 use quorate_types::{Epoch, MonoTime, Offset, OffsetAndEpoch, Rng, WallTime};
 
 use self::raft_log::RaftLog;
+use crate::append_backlog::AppendBacklog;
 use crate::{
     ApplyError, CommandError, CommandHandler, CommandId, DecodedBatch, Engine, EngineConfig,
     EngineError, EngineOutput, ErrorCause, Log, Priority,
@@ -27,7 +28,7 @@ const OMISSION_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// You keep the `Raft`, and run its network and disk. This type takes care of the rest:
 ///
 /// - **Leadership and commits** reach the engine in the order in which they happened.
-/// - **Backpressure.** While Raft waits for a slow disk, or about 130,000 records are uncommitted,
+/// - **Backpressure.** While Raft waits for a slow disk, or 16 MiB of payloads are uncommitted,
 ///   commands stay in the queue, and the node remains the leader. Raft itself resigns only if the
 ///   disk hangs for several seconds.
 /// - **Linearizable responses.** If a command of [`Priority::Admin`] writes no records, its
@@ -95,6 +96,7 @@ pub struct RaftEngine<C: CommandHandler> {
     snapshot_end: Offset,
     /// The latest epoch that Raft has reported.
     epoch: Epoch,
+    append_backlog: AppendBacklog,
     /// What the driver has yet to pass on, and when that omission began or was last reported.
     omission: Option<(Omission, MonoTime)>,
     /// The commands to which the engine has not responded yet.
@@ -125,6 +127,7 @@ impl<C: CommandHandler> RaftEngine<C> {
             high_watermark: Offset::ZERO,
             snapshot_end: Offset::ZERO,
             epoch: Epoch(0),
+            append_backlog: AppendBacklog::default(),
             omission: None,
             pending_commands: BTreeSet::new(),
             last_read: 0,
@@ -180,6 +183,10 @@ impl<C: CommandHandler> RaftEngine<C> {
             // A late output of an earlier epoch must not end the current leadership.
             RaftOutput::Leader { epoch, .. } if epoch < self.epoch => return,
             RaftOutput::Leader { epoch, epoch_start, .. } => {
+                // Another leader may replace these records, and never commit their offsets.
+                if epoch > self.epoch {
+                    self.append_backlog = AppendBacklog::default();
+                }
                 self.epoch = epoch;
                 self.engine.on_leader_changed(epoch, epoch_start);
             }
@@ -271,7 +278,7 @@ impl<C: CommandHandler> RaftEngine<C> {
     /// `encode` turns the records of one batch into its payload. If the batch is too large for your
     /// storage or transport, return `None`. The engine then splits the batch if the command allows
     /// that, and otherwise fails the command with [`CommandError::TooLarge`].
-    pub fn process<P>(
+    pub fn process<P: RaftPayload>(
         &mut self,
         now: MonoTime,
         wall_time: WallTime,
@@ -287,9 +294,12 @@ impl<C: CommandHandler> RaftEngine<C> {
         }
         let omission = self.report_omission(led_epoch, raft.high_watermark());
 
+        self.append_backlog.remove_before(raft.high_watermark().unwrap_or_default());
         let mut log = RaftLog::new(raft, now, encode);
+        log.backlog_bytes = self.append_backlog.bytes();
         log.next_read = self.last_read + 1;
         self.engine.process(now, wall_time, &mut log);
+        self.append_backlog.add(log.end(), log.appended_bytes);
         if log.is_read_due {
             self.last_read = log.next_read;
         }

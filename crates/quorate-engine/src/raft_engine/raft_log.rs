@@ -2,13 +2,10 @@
 
 use std::mem;
 
-use quorate_raft::{Raft, RaftBatch, RaftInput};
+use quorate_raft::{Raft, RaftBatch, RaftInput, RaftPayload};
 use quorate_types::{Epoch, MonoTime, NodeId, Offset};
 
 use crate::log::{Confirmation, Log, LogAppendError};
-
-/// The size of a typical metadata record. Only the driver knows the true size of a payload.
-const ASSUMED_RECORD_BYTES: usize = 128;
 
 /// The log for one round of the engine. `E` encodes the records of a batch.
 ///
@@ -19,6 +16,9 @@ pub(super) struct RaftLog<'a, P, E> {
     now: MonoTime,
     encode: E,
     buffered: Vec<RaftBatch<P>>,
+    /// The backlog before this round, and the size of this round's payloads.
+    pub(super) backlog_bytes: usize,
+    pub(super) appended_bytes: usize,
     /// The number of the next read, and whether a response of this round waits for it.
     pub(super) next_read: u64,
     pub(super) is_read_due: bool,
@@ -32,6 +32,8 @@ impl<'a, P, E> RaftLog<'a, P, E> {
             now,
             encode,
             buffered: Vec::new(),
+            backlog_bytes: 0,
+            appended_bytes: 0,
             next_read: 1,
             is_read_due: false,
             has_called_raft: false,
@@ -39,7 +41,7 @@ impl<'a, P, E> RaftLog<'a, P, E> {
     }
 }
 
-impl<R, P, E: FnMut(&[R]) -> Option<P>> Log<R> for RaftLog<'_, P, E> {
+impl<R, P: RaftPayload, E: FnMut(&[R]) -> Option<P>> Log<R> for RaftLog<'_, P, E> {
     fn node_id(&self) -> NodeId {
         self.raft.id()
     }
@@ -53,9 +55,7 @@ impl<R, P, E: FnMut(&[R]) -> Option<P>> Log<R> for RaftLog<'_, P, E> {
     }
 
     fn backlog_bytes(&self) -> usize {
-        let end = self.raft.log_end();
-        let uncommitted = end.0 - self.raft.high_watermark().unwrap_or(end).0;
-        usize::try_from(uncommitted).unwrap_or(0).saturating_mul(ASSUMED_RECORD_BYTES)
+        self.backlog_bytes.saturating_add(self.appended_bytes)
     }
 
     fn other_voters(&self) -> Option<Vec<NodeId>> {
@@ -92,6 +92,8 @@ impl<R, P, E: FnMut(&[R]) -> Option<P>> Log<R> for RaftLog<'_, P, E> {
             encoded.push(batch);
         }
 
+        let sizes = encoded.iter().map(|batch| batch.payload.message_bytes());
+        self.appended_bytes = sizes.fold(self.appended_bytes, usize::saturating_add);
         self.buffered.append(&mut encoded);
         Ok(())
     }

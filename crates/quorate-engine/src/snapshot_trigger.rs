@@ -9,7 +9,7 @@ use quorate_types::MonoTime;
 /// The log must also grow by a multiple of the size of the last snapshot, so that the snapshots of
 /// a large cluster cost no more than its log.
 #[derive(Debug, Clone)]
-pub(crate) struct SnapshotTrigger {
+pub struct SnapshotTrigger {
     max_bytes: u64,
     expansion_factor: u64,
     max_interval: Option<Duration>,
@@ -22,13 +22,15 @@ pub(crate) struct SnapshotTrigger {
 
 impl SnapshotTrigger {
     /// Kafka's default for `metadata.log.max.record.bytes.between.snapshots`.
-    pub(crate) const DEFAULT_MAX_BYTES: u64 = 20 * 1024 * 1024;
+    pub const DEFAULT_MAX_BYTES: u64 = 20 * 1024 * 1024;
     /// Kafka's default for `metadata.log.max.snapshot.interval.ms`.
-    pub(crate) const DEFAULT_MAX_INTERVAL: Duration = Duration::from_secs(3600);
+    pub const DEFAULT_MAX_INTERVAL: Duration = Duration::from_secs(3600);
+    /// By default, the log must grow by the size of the last snapshot.
+    pub const DEFAULT_EXPANSION_FACTOR: u64 = 1;
 
     /// A snapshot is due after `max_bytes` of log, or `max_interval` after the last snapshot. Zero
     /// disables a limit.
-    pub(crate) fn new(
+    pub fn new(
         max_bytes: u64,
         expansion_factor: u64,
         max_interval: Duration,
@@ -46,13 +48,13 @@ impl SnapshotTrigger {
     }
 
     /// Adds applied bytes of the log.
-    pub(crate) fn add_applied_bytes(&mut self, bytes: u64) {
+    pub fn add_applied_bytes(&mut self, bytes: u64) {
         self.applied_bytes = self.applied_bytes.saturating_add(bytes);
         self.has_new_records |= bytes > 0;
     }
 
     /// Whether a snapshot is due now: not if there are no new records.
-    pub(crate) fn is_snapshot_due(&self, now: MonoTime) -> bool {
+    pub fn is_snapshot_due(&self, now: MonoTime) -> bool {
         let growth = self.last_snapshot_bytes.saturating_mul(self.expansion_factor);
         let has_enough_bytes =
             self.max_bytes > 0 && self.applied_bytes >= self.max_bytes.max(growth);
@@ -62,19 +64,19 @@ impl SnapshotTrigger {
 
     /// A snapshot is started. The bytes applied so far do not count for the next snapshot, even if
     /// this snapshot fails.
-    pub(crate) fn on_snapshot_started(&mut self, now: MonoTime) {
+    pub fn on_snapshot_started(&mut self, now: MonoTime) {
         self.applied_bytes = 0;
         self.last_snapshot_at = now;
         self.has_new_records = false;
     }
 
     /// A snapshot of that size was written.
-    pub(crate) fn on_snapshot_written(&mut self, size: u64) {
+    pub fn on_snapshot_written(&mut self, size: u64) {
         self.last_snapshot_bytes = size;
     }
 
     /// A snapshot of that size was loaded. It counts like a written snapshot.
-    pub(crate) fn restart_snapshot_schedule(&mut self, now: MonoTime, size: u64) {
+    pub fn restart_snapshot_schedule(&mut self, now: MonoTime, size: u64) {
         self.on_snapshot_started(now);
         self.on_snapshot_written(size);
     }

@@ -1,8 +1,8 @@
 //! Counts the bytes of a leader's appends that it cannot drop from memory yet.
 //!
-//! The engine keeps records until they are committed, and the batch cache until they are on this
-//! node's disk. Clients that wait for their responses would limit this memory, but a client that
-//! closes its connections waits for nothing.
+//! The engine keeps records until they are committed, and the log until they are on this node's
+//! disk. Every later commit also waits for them. Clients that wait for their responses would limit
+//! this backlog, but a client that closes its connections waits for nothing.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use quorate_types::Offset;
 
 /// The appends of one leadership that are not both committed and durable.
 #[derive(Debug, Default)]
-pub(crate) struct AppendBacklog {
+pub struct AppendBacklog {
     /// The end and the size of each append, oldest first.
     appends: VecDeque<(Offset, usize)>,
     bytes: usize,
@@ -18,7 +18,9 @@ pub(crate) struct AppendBacklog {
 
 impl AppendBacklog {
     /// Adds records that end before `end`.
-    pub(crate) fn add(&mut self, end: Offset, bytes: usize) {
+    pub fn add(&mut self, end: Offset, bytes: usize) {
+        // The size can come from a user's payload type, and must not overflow the sum.
+        let bytes = bytes.min(usize::MAX - self.bytes);
         if bytes > 0 {
             self.appends.push_back((end, bytes));
             self.bytes += bytes;
@@ -26,7 +28,7 @@ impl AppendBacklog {
     }
 
     /// Removes the appends before `end`.
-    pub(crate) fn remove_before(&mut self, end: Offset) {
+    pub fn remove_before(&mut self, end: Offset) {
         while let Some(&(append_end, bytes)) = self.appends.front()
             && append_end <= end
         {
@@ -35,7 +37,8 @@ impl AppendBacklog {
         }
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    /// The total size of the remaining appends.
+    pub fn bytes(&self) -> usize {
         self.bytes
     }
 }
