@@ -46,14 +46,18 @@ fn the_backlog_stays_near_16_mib_and_no_live_broker_is_fenced() {
     BROKERS.for_each(|id| add_broker(&mut cluster, active, id));
     cluster.bytes_per_second = Some(2_000_000);
 
-    // A step takes 20 ms, and has two writes. Each broker sends a heartbeat every second.
+    // A step takes 20 ms, and has two writes. It has as many heartbeats as 400 brokers send, which
+    // is more than the rounds between two blockages can take.
     let mut calls = 1..;
-    for (step, broker) in (0..1_500).zip(BROKERS.cycle()) {
+    let mut brokers = BROKERS.cycle();
+    for step in 0..1_500 {
         for call in calls.by_ref().take(2) {
             let request = encode_request::<Fill>(&call, Duration::MAX).unwrap();
             cluster.submit(active, call, request.into());
         }
-        cluster.submit(active, calls.next().unwrap(), heartbeat(&cluster, active, broker).into());
+        for (broker, call) in brokers.by_ref().take(4).zip(calls.by_ref()) {
+            cluster.submit(active, call, heartbeat(&cluster, active, broker).into());
+        }
         if step == 750 {
             let request = registration(&mut cluster, BROKERS.end);
             cluster.submit(active, REGISTRATION, request.into());
