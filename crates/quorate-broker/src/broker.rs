@@ -231,10 +231,13 @@ impl Broker {
     }
 
     /// Tells the broker that the metadata log was restored by a disaster recovery, and continues at
-    /// offset `start`. Call this method before you publish any image from that offset on.
+    /// offset `start`. [`publish_image`](Self::publish_image) does that for the
+    /// [recovery that an image names](MetadataImage::last_recovery), so you need this method only
+    /// if your snapshots can come from Kafka, which omits the recoveries.
     ///
-    /// A recovery can lose topics. The broker therefore treats a replica that such an image lacks
-    /// as [unknown](crate::replicas::RemovalReason::Unknown), and does not delete its data.
+    /// A recovery can lose topics and reassignments. The broker therefore treats a replica that
+    /// such an image lacks as [unknown](crate::replicas::RemovalReason::Unknown), and does not
+    /// delete its data.
     pub fn set_last_recovery(&mut self, start: Offset) {
         self.replicas.set_last_recovery(start);
     }
@@ -248,6 +251,10 @@ impl Broker {
         if let Err(error) = self.lifecycle.config().program_levels.check(&image, false) {
             self.lifecycle.stop(ShutdownReason::UnsupportedLevel(error));
             return self.drive(now);
+        }
+
+        if let Some(recovery) = image.last_recovery() {
+            self.set_last_recovery(recovery.start.offset);
         }
 
         let before = self.metadata_cache.image().clone();

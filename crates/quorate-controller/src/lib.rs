@@ -127,6 +127,8 @@ mod producer_ids;
 mod quorum_controller;
 #[cfg(feature = "raft")]
 mod raft_controller;
+#[cfg(feature = "raft")]
+mod raft_recovery;
 pub mod records;
 mod rejection_log;
 pub mod replication;
@@ -158,6 +160,8 @@ pub use quorum_controller::topics::protected_topics::ProtectedTopics;
 pub use raft_controller::{
     RaftController, RaftControllerConfig, RaftControllerError, RaftControllerOutput,
 };
+#[cfg(feature = "raft")]
+pub use raft_recovery::{RecoveryError, RecoveryReport, recover_cluster};
 pub use rejection_log::RejectionLog;
 pub use replication::replica_assignment::usable_brokers;
 

@@ -1,25 +1,16 @@
 //! Kafka's metadata after the loss of a quorum; see [`quorate_node::recovery`].
 //!
-//! The lost records may have raised counters that brokers and clients still remember:
-//!
-//! | Counter | If a value were used again |
-//! |---|---|
-//! | leader epoch | Replicas would take different records for the same, and clients would ignore the leader. A shard's storage would accept an old owner. |
-//! | partition epoch | Brokers would ignore changes of the partition. |
-//! | producer id | The records of a new producer would be dropped as duplicates. |
-//! | broker epoch | A new process would be taken for an old one. It is an offset of the log, and jumps with it. |
+//! `quorate-metadata` raises the counters and frees the shards, as in every recovery. This module
+//! adds what only the full node can do: it replaces an earlier recovery that has missed records.
 //!
 //! The followers of a replaced recovery have served clients. So its changes are kept as far as
 //! acknowledged records depend on them: new topics, ISRs, leaders, registrations of brokers, and
 //! the entries of users' tables that belong to new topics or that the chosen source lacks.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use quorate_engine::ReplicatedState;
-use quorate_metadata::__private::recovery_lease_wait_record;
-use quorate_metadata::balancing::REPLACE_AFTER_CONFIG;
-use quorate_metadata::shards::ShardPhase;
+use quorate_metadata::__private::{ImageRecovery, ImageRecoveryError, raise_epoch};
 use quorate_metadata::{
     ConfigKind, Features, MetadataImage, MetadataStateMachine, Partition, PartitionId,
     SnapshotRecords, Topic,
@@ -28,8 +19,8 @@ use quorate_node::recovery::{RecoveryMargins, RecoveryPlan, SourceSummary};
 use quorate_node::replica::{Codec, CodecError};
 use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::records::{
-    ConfigRecord, FeatureLevelRecord, MetadataRecord, PartitionRecord, ProducerIdsRecord,
-    RegisterBrokerRecord, RemoveTopicRecord, TopicRecord, UnregisterBrokerRecord, VersionedRecord,
+    FeatureLevelRecord, MetadataRecord, PartitionRecord, RegisterBrokerRecord, RemoveTopicRecord,
+    TopicRecord, VersionedRecord,
 };
 use quorate_storage::{LogFiles, LogSource, RecoveredVote, StorageError};
 use quorate_types::{NodeId, Offset, RecoveryPoint, TopicId, VoterSet};
@@ -86,35 +77,28 @@ pub fn recovered_snapshot(
     replaced: Option<&MetadataImage>,
     voters: Option<VoterSet>,
 ) -> Result<Box<dyn SnapshotContent>, CodecError> {
-    let mut recovery = ImageRecovery { plan, source: image, image: image.clone() };
-    recovery.raise_partition_epochs(replaced)?;
-    if let Some(replaced) = replaced {
-        recovery.keep_changes(replaced)?;
-        recovery.keep_table_entries(replaced)?;
-    }
-    recovery.raise_producer_ids(replaced)?;
-    recovery.take_all_shards(replaced)?;
-
-    // The recovered ISRs may be stale. A repair could then copy from a replica that lacks records,
-    // and remove the one that has them.
-    if stored_repair_delay(image, replaced).is_some() {
-        let (name, value) = (REPLACE_AFTER_CONFIG.to_owned(), Some("0".to_owned()));
-        let resource_type = ConfigKind::BROKER.0;
-        recovery.apply(ConfigRecord { resource_type, name, value, ..Default::default() })?;
-    }
-
+    let image = recover_image(plan, image, replaced).map_err(CodecError::new)?;
     let header = plan.snapshot_header(voters);
-    KafkaCodec::snapshot_content(recovery.image, &header, plan.point.start, plan.time)
+    KafkaCodec::snapshot_content(image, &header, plan.point.start, plan.time)
 }
 
-/// The value of `quorate.balancer.replace.after.ms` in the sources, which [`recovered_snapshot`]
-/// sets to 0.
-pub fn stored_repair_delay<'a>(
-    image: &'a MetadataImage,
-    replaced: Option<&'a MetadataImage>,
-) -> Option<&'a str> {
-    let stored = |image: &'a MetadataImage| image.configs().cluster_config(REPLACE_AFTER_CONFIG);
-    stored(image).or(replaced.and_then(stored))
+fn recover_image(
+    plan: &RecoveryPlan,
+    source: &MetadataImage,
+    replaced: Option<&MetadataImage>,
+) -> Result<MetadataImage, ImageRecoveryError> {
+    let mut recovery = ImageRecovery::begin(source, &plan.point)?;
+    if let Some(replaced) = replaced {
+        let mut merge = RecoveryMerge { plan, source, recovery: &mut recovery };
+        merge.merge_partitions(replaced)?;
+        merge.keep_changes(replaced)?;
+        merge.keep_table_entries(replaced)?;
+
+        recovery.raise_producer_ids(replaced, RecoveryMargins::MIN.producer_ids)?;
+        recovery.wait_for_leases(replaced)?;
+        recovery.switch_off_repair(replaced)?;
+    }
+    recovery.finish()
 }
 
 /// Raises the program level in the metadata of a source. The lost records may have finalized a
@@ -196,113 +180,51 @@ pub fn find_conflicts(
     conflicts
 }
 
-/// Builds the recovered metadata by applying records to that of the source.
-struct ImageRecovery<'a> {
+/// Adds the changes of a replaced recovery to the recovered metadata of the chosen source.
+struct RecoveryMerge<'a> {
     plan: &'a RecoveryPlan,
     source: &'a MetadataImage,
-    image: MetadataImage,
+    recovery: &'a mut ImageRecovery,
 }
 
-impl ImageRecovery<'_> {
-    fn raise_partition_epochs(
-        &mut self,
-        replaced: Option<&MetadataImage>,
-    ) -> Result<(), CodecError> {
-        for record in records_of(self.source)? {
+impl RecoveryMerge<'_> {
+    fn merge_partitions(&mut self, replaced: &MetadataImage) -> Result<(), ImageRecoveryError> {
+        for record in records_of(self.recovery.image())? {
             let MetadataRecord::Partition(mut partition) = record else {
                 continue;
             };
-            let other = replaced.and_then(|image| image.topics().partition(id_of(&partition)));
-            if let (Some(own), Some(other)) =
-                (self.source.topics().partition(id_of(&partition)), &other)
-            {
-                let merged = merge_partition(self.plan, &own, other);
+
+            let id = id_of(&partition);
+            let versions = [self.source, replaced].map(|image| image.topics().partition(id));
+            if let [Some(own), Some(other)] = versions {
+                let merged = merge_partition(self.plan, &own, &other);
                 if !merged.has_replaced_replicas {
                     merged.write_to(&mut partition);
                 }
-            } else if let Some(replaced) = replaced {
+                partition.leader_epoch = partition.leader_epoch.max(raise(other.leader_epoch.0)?);
+                partition.partition_epoch =
+                    partition.partition_epoch.max(raise(other.partition_epoch.0)?);
+            } else {
                 remove_restarted_replicas(&mut partition, |id| {
                     replaced
                         .broker(NodeId(id))
                         .is_some_and(|broker| self.has_restarted(id, broker.epoch.0))
                 });
             }
-
-            let (leader_epoch, partition_epoch) =
-                other.map_or((0, 0), |other| (other.leader_epoch.0, other.partition_epoch.0));
-
-            let margin = self.plan.margins.epochs;
-            let min = RecoveryMargins::MIN.epochs;
-            partition.leader_epoch = match self.shard_epoch_min(id_of(&partition).topic) {
-                Some(epoch_min) => raise(partition.leader_epoch, min)?.max(epoch_min),
-                None => raise(partition.leader_epoch, margin)?,
-            };
-            partition.leader_epoch = partition.leader_epoch.max(raise(leader_epoch, min)?);
-            partition.partition_epoch =
-                raise(partition.partition_epoch, margin)?.max(raise(partition_epoch, min)?);
-            self.apply(partition)?;
+            self.recovery.apply(partition)?;
         }
         Ok(())
     }
 
     /// The smallest leader epoch for the shards of a single-owner topic in the chosen source: the
-    /// new epoch of the quorum.
-    ///
-    /// That epoch follows the clock. With a margin over the source, a recovery from an older backup
-    /// could stay below an earlier recovery from a newer one. The topics that only a replaced
-    /// recovery has keep small epochs, by which [`is_new_topic`] knows them.
+    /// new epoch of the quorum. The topics that only a replaced recovery has keep small epochs, by
+    /// which [`is_new_topic`] knows them.
     fn shard_epoch_min(&self, topic: TopicId) -> Option<i32> {
         let topic = self.source.topics().by_id(topic)?;
         topic.is_single_owner().then_some(self.plan.point.start.epoch.0)
     }
 
-    fn raise_producer_ids(&mut self, replaced: Option<&MetadataImage>) -> Result<(), CodecError> {
-        let next_id = |image: &MetadataImage, margin| {
-            let next = image.producer_ids().next.unwrap_or(0).checked_add(margin);
-            next.ok_or_else(|| CodecError::new("the next producer id is too large to be raised"))
-        };
-
-        let mut next_producer_id = next_id(self.source, self.plan.margins.producer_ids)?;
-        if let Some(replaced) = replaced {
-            next_producer_id =
-                next_producer_id.max(next_id(replaced, RecoveryMargins::MIN.producer_ids)?);
-        }
-        self.apply(ProducerIdsRecord { next_producer_id, ..Default::default() })
-    }
-
-    /// The lost records may have moved any shard, and its owner may still have a lease. So no shard
-    /// keeps its owner, none opens for the length of a session, and the workers register again.
-    fn take_all_shards(&mut self, replaced: Option<&MetadataImage>) -> Result<(), CodecError> {
-        let image = self.image.clone();
-        let version = image.features().metadata_version();
-
-        // The lost records may have added the first worker and the first topic too.
-        let may_have_leases = image.features().has_tables();
-        let mut wait = image.recovery_lease_wait().or(may_have_leases.then_some(Duration::ZERO));
-        for topic in image.topics().iter().filter(|topic| topic.is_single_owner()) {
-            for (index, _) in topic.partitions() {
-                self.apply(
-                    ShardPhase::Unowned.to_record(PartitionId::new(topic.id(), index), version),
-                )?;
-            }
-        }
-
-        for broker in image.brokers().chain(replaced.into_iter().flat_map(MetadataImage::brokers)) {
-            wait = wait.max(broker.worker.as_ref().map(|worker| worker.session_timeout));
-        }
-        for worker in image.brokers().filter(|broker| broker.worker.is_some()) {
-            let broker_id = worker.id.0;
-            let broker_epoch = worker.epoch.0;
-            self.apply(UnregisterBrokerRecord { broker_id, broker_epoch, ..Default::default() })?;
-        }
-
-        if wait.is_none() {
-            return Ok(());
-        }
-        self.apply(recovery_lease_wait_record(wait))
-    }
-
-    fn keep_changes(&mut self, replaced: &MetadataImage) -> Result<(), CodecError> {
+    fn keep_changes(&mut self, replaced: &MetadataImage) -> Result<(), ImageRecoveryError> {
         let mut added_topics = BTreeSet::new();
         for record in records_of(replaced)? {
             match record {
@@ -323,7 +245,7 @@ impl ImageRecovery<'_> {
                     if ConfigKind(config.resource_type) == ConfigKind::TOPIC
                         && added_topics.contains(&config.resource_name) =>
                 {
-                    self.apply(config)?;
+                    self.recovery.apply(config)?;
                 }
                 _ => {}
             }
@@ -334,26 +256,30 @@ impl ImageRecovery<'_> {
     /// A manager describes a topic in its tables, with or without binding the entries to it. So no
     /// entry is dropped that only the replaced log has, at the price that one returns which the
     /// missed records have removed.
-    fn keep_table_entries(&mut self, replaced: &MetadataImage) -> Result<(), CodecError> {
+    fn keep_table_entries(&mut self, replaced: &MetadataImage) -> Result<(), ImageRecoveryError> {
         for record in records_of(replaced)? {
             match record {
                 // The entries may have the form of these levels, and running workers may support no
                 // lower ones.
                 MetadataRecord::FeatureLevel(feature)
                     if [Features::TABLES, Features::PROGRAM].contains(&feature.name.as_str())
-                        && feature.feature_level > self.image.features().level(&feature.name) =>
+                        && feature.feature_level
+                            > self.recovery.image().features().level(&feature.name) =>
                 {
-                    self.apply(feature)?;
+                    self.recovery.apply(feature)?;
                 }
                 MetadataRecord::TableEntry(entry) => {
-                    let is_missing = self.image.tables().get(&entry.table, &entry.key).is_none();
+                    let is_missing =
+                        self.recovery.image().tables().get(&entry.table, &entry.key).is_none();
                     let is_kept = match entry.topic_id.non_zero().map(TopicId) {
-                        Some(topic) if self.image.topics().by_id(topic).is_none() => false,
+                        Some(topic) if self.recovery.image().topics().by_id(topic).is_none() => {
+                            false
+                        }
                         Some(topic) => is_missing || self.source.topics().by_id(topic).is_none(),
                         None => is_missing,
                     };
                     if is_kept {
-                        self.apply(entry)?;
+                        self.recovery.apply(entry)?;
                     }
                 }
                 _ => {}
@@ -371,40 +297,45 @@ impl ImageRecovery<'_> {
             && known.is_none_or(|known| known.epoch.0 < broker_epoch)
     }
 
-    fn keep_broker(&mut self, broker: RegisterBrokerRecord) -> Result<(), CodecError> {
+    fn keep_broker(&mut self, broker: RegisterBrokerRecord) -> Result<(), ImageRecoveryError> {
         let known = self.source.broker(NodeId(broker.broker_id));
         let has_restarted = self.has_restarted(broker.broker_id, broker.broker_epoch);
         // It may have been elected since, and a fenced leader would never be replaced.
         let is_unfenced = !broker.fenced
             && known.is_some_and(|known| known.fenced && known.epoch.0 == broker.broker_epoch);
 
-        if has_restarted || is_unfenced { self.apply(broker) } else { Ok(()) }
+        if has_restarted || is_unfenced { self.recovery.apply(broker) } else { Ok(()) }
     }
 
-    fn keep_topic(&mut self, topic: TopicRecord) -> Result<(), CodecError> {
+    fn keep_topic(&mut self, topic: TopicRecord) -> Result<(), ImageRecoveryError> {
         // A client has created the topic again, because the replaced recovery lacked it.
         if let Some(earlier) = self.source.topics().by_name(&topic.name) {
-            self.apply(RemoveTopicRecord { topic_id: earlier.id().0, ..Default::default() })?;
+            self.recovery
+                .apply(RemoveTopicRecord { topic_id: earlier.id().0, ..Default::default() })?;
         }
-        self.apply(topic)
+        self.recovery.apply(topic)
     }
 
     fn keep_partition(
         &mut self,
         mut partition: PartitionRecord,
         replaced: &MetadataImage,
-    ) -> Result<(), CodecError> {
+    ) -> Result<(), ImageRecoveryError> {
         let id = id_of(&partition);
-        if self.image.topics().by_id(id.topic).is_none() {
+        if self.recovery.image().topics().by_id(id.topic).is_none() {
             return Ok(());
         }
-        let versions =
-            [self.source, replaced, &self.image].map(|image| image.topics().partition(id));
+        let versions = [self.source, replaced, self.recovery.image()]
+            .map(|image| image.topics().partition(id));
         let [Some(own), Some(other), Some(raised)] = versions else {
-            let leader_epoch = raise(partition.leader_epoch, RecoveryMargins::MIN.epochs)?
-                .max(self.shard_epoch_min(id.topic).unwrap_or(0));
-            let partition_epoch = raise(partition.partition_epoch, RecoveryMargins::MIN.epochs)?;
-            return self.apply(PartitionRecord { leader_epoch, partition_epoch, ..partition });
+            let leader_epoch =
+                raise(partition.leader_epoch)?.max(self.shard_epoch_min(id.topic).unwrap_or(0));
+            let partition_epoch = raise(partition.partition_epoch)?;
+            return self.recovery.apply(PartitionRecord {
+                leader_epoch,
+                partition_epoch,
+                ..partition
+            });
         };
 
         let merged = merge_partition(self.plan, &own, &other);
@@ -414,13 +345,7 @@ impl ImageRecovery<'_> {
         merged.write_to(&mut partition);
         let leader_epoch = raised.leader_epoch.0;
         let partition_epoch = raised.partition_epoch.0;
-        self.apply(PartitionRecord { leader_epoch, partition_epoch, ..partition })
-    }
-
-    fn apply(&mut self, record: impl Into<MetadataRecord>) -> Result<(), CodecError> {
-        // An image keeps neither the version nor the offset of a record when it is written.
-        let record = VersionedRecord { version: 0, data: record.into() };
-        MetadataStateMachine::apply(&mut self.image, &record, Offset::ZERO).map_err(CodecError::new)
+        self.recovery.apply(PartitionRecord { leader_epoch, partition_epoch, ..partition })
     }
 }
 
@@ -513,8 +438,8 @@ impl MergedPartition {
 
 fn records_of(
     image: &MetadataImage,
-) -> Result<impl Iterator<Item = MetadataRecord> + use<>, CodecError> {
-    let records = SnapshotRecords::new(image.clone()).map_err(CodecError::new)?;
+) -> Result<impl Iterator<Item = MetadataRecord> + use<>, ImageRecoveryError> {
+    let records = SnapshotRecords::new(image.clone())?;
     Ok(records.flatten().map(|record| record.data))
 }
 
@@ -522,9 +447,9 @@ fn id_of(partition: &PartitionRecord) -> PartitionId {
     PartitionId::new(partition.topic_id.into(), partition.partition_id)
 }
 
-fn raise(epoch: i32, margin: i32) -> Result<i32, CodecError> {
-    let error = || CodecError::new(format!("the epoch {epoch} of a partition cannot be raised"));
-    epoch.checked_add(margin).ok_or_else(error)
+/// The followers of a replaced recovery may have reached larger epochs than its log shows.
+fn raise(epoch: i32) -> Result<i32, ImageRecoveryError> {
+    raise_epoch(epoch, RecoveryMargins::MIN.epochs)
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
 //! The metadata at one offset of the log.
 
-use quorate_types::NodeId;
+use std::sync::Arc;
+
+use quorate_types::{NodeId, RecoveryPoint};
 
 use crate::{
     Acls, BrokerRegistration, ClientQuotas, Cluster, Configs, ControllerRegistration,
@@ -23,6 +25,8 @@ pub struct MetadataImage {
     pub(crate) scram: ScramCredentials,
     pub(crate) delegation_tokens: DelegationTokens,
     pub(crate) tables: Tables,
+    /// This comes from the header of a snapshot, and not from a record.
+    pub(crate) last_recovery: Option<Arc<RecoveryPoint>>,
 }
 
 impl MetadataImage {
@@ -95,6 +99,12 @@ impl MetadataImage {
     /// The entries of users' tables.
     pub fn tables(&self) -> &Tables {
         &self.tables
+    }
+
+    /// The latest recovery from the loss of a majority, if this metadata stems from one. Changes
+    /// from before that recovery may be missing. Every later snapshot names the recovery too.
+    pub fn last_recovery(&self) -> Option<&RecoveryPoint> {
+        self.last_recovery.as_deref()
     }
 
     /// Whether the cluster has a user's manager or workers with shards: a registered controller

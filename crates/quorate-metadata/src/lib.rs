@@ -86,6 +86,7 @@ mod loader;
 mod metadata_version;
 mod program_levels;
 mod record_decoder;
+mod recovery;
 pub mod shards;
 mod snapshot;
 mod table_error;
@@ -124,10 +125,11 @@ pub use topics::{
 #[cfg(feature = "serde")]
 pub use typed_table::Table;
 
-/// For quorate's own controller, which writes the reserved tables and walks partitions in steps.
-/// This module can change in any release.
+/// For quorate's own controller, which writes the reserved tables, walks partitions in steps, and
+/// recovers a lost quorum. This module can change in any release.
 #[doc(hidden)]
 pub mod __private {
+    pub use crate::recovery::{ImageRecovery, ImageRecoveryError, raise_epoch};
     pub use crate::shards::ejection::worker_ejection_record;
     pub use crate::shards::last_owner::last_owner_record;
     pub use crate::shards::table_records::{

@@ -24,6 +24,7 @@ mod error;
 mod id;
 mod offset;
 mod panic;
+mod recovery_margins;
 mod recovery_point;
 mod rng;
 mod scram;
@@ -54,6 +55,12 @@ pub use security_protocol::SecurityProtocol;
 pub use time::{MonoTime, WallTime};
 pub use violation::Violation;
 pub use voters::{Endpoint, ReplicaKey, VersionRange, Voter, VoterSet};
+
+/// The margins that all of quorate's own recoveries share. This module can change in any release.
+#[doc(hidden)]
+pub mod __private {
+    pub use crate::recovery_margins::{RecoveryMargins, clock_epoch, recovery_start};
+}
 
 /// Runs the code in the README as a doctest.
 #[cfg(doctest)]

@@ -7,7 +7,7 @@ use crate::tree;
 
 /// The hidden items of all crates. Make a new item private, move it to an internal crate, or
 /// document it instead.
-const ALLOWED: [&str; 8] = [
+const ALLOWED: [&str; 9] = [
     "crates/quorate/src/lib.rs: pub mod __private {",
     "crates/quorate-broker/src/broker/worker.rs: impl Broker {",
     "crates/quorate-broker/src/lib.rs: pub mod __private {",
@@ -16,6 +16,7 @@ const ALLOWED: [&str; 8] = [
     "crates/quorate-metadata/src/lib.rs: pub mod __private {",
     "crates/quorate-protocol/src/codec/mod.rs: pub mod __private {",
     "crates/quorate-sim/src/lib.rs: pub mod __private {",
+    "crates/quorate-types/src/lib.rs: pub mod __private {",
 ];
 
 /// What can change in any release: the internal crates of `docs/architecture.md`, the hidden

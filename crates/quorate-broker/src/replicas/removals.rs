@@ -28,7 +28,7 @@ pub(super) struct RemovalContext {
 
 impl RemovalContext {
     pub(super) fn set_last_recovery(&mut self, start: Offset) {
-        self.last_recovery = Some(start);
+        self.last_recovery = self.last_recovery.max(Some(start));
     }
 
     /// A new image replaces the image that ends at `previous_end`.

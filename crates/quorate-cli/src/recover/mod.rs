@@ -29,9 +29,7 @@ use quorate::settings::{ControllerSettings, SecuritySettings, parse_address, vot
 use quorate::storage::vfs::{OsVfs, Vfs};
 use quorate::storage::{MetaProperties, file_names};
 use quorate::types::{Address, DirectoryId, Voter, VoterSet, WallTime};
-use quorate_kafka_node::recovery::{
-    find_conflicts, raise_program_level, recovered_snapshot, stored_repair_delay,
-};
+use quorate_kafka_node::recovery::{find_conflicts, raise_program_level, recovered_snapshot};
 use quorate_node::recovery::{RecoveryPlan, check_target, write_directory};
 use quorate_runtime::{Clock, os_seeded_rng};
 
@@ -132,10 +130,9 @@ impl Recover {
             &plan,
             has_manager,
         ));
-        let delay = stored_repair_delay(&images.chosen, images.replaced.as_ref());
-        if let Some(delay) =
-            delay.and_then(|delay| delay.trim().parse::<u32>().ok()).filter(|ms| *ms > 0)
-        {
+        let mut sources = [Some(&images.chosen), images.replaced.as_ref()].into_iter().flatten();
+        if let Some(delay) = sources.find_map(|image| image.balancer_settings().replace_after) {
+            let delay = delay.as_millis();
             output::print_report(format_args!(
                 "The repair of replicas is switched off, because the recovered ISRs may be stale. When all brokers\n\
                  follow the recovered log, run `quorate configs --cluster --set {REPLACE_AFTER_CONFIG}={delay}`."

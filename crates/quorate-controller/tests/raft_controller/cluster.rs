@@ -6,7 +6,8 @@ use std::time::Duration;
 use quorate_controller::manager::{Manager, Tx, encode_request};
 use quorate_controller::{
     ApiError, ControllerCommand, ControllerConfig, Plugins, QuorumController, RaftController,
-    RaftControllerConfig, RaftControllerError, RaftControllerOutput,
+    RaftControllerConfig, RaftControllerError, RaftControllerOutput, RecoveryError, RecoveryReport,
+    recover_cluster,
 };
 use quorate_metadata::Table;
 use quorate_protocol::messages::{Request, Response};
@@ -18,8 +19,6 @@ use quorate_raft::{
 use quorate_types::{Endpoint, MonoTime, NodeId, ReplicaKey, Rng, Voter, WallTime};
 
 use crate::disk::{Disk, NO_POWER};
-
-pub const CLUSTER_ID: &str = "test";
 
 /// The ids that a node can have. Each of them is a bootstrap server.
 pub const NODES: [NodeId; 5] = [NodeId(1), NodeId(2), NodeId(3), NodeId(4), NodeId(5)];
@@ -64,6 +63,7 @@ enum Message {
 type Address = ReplicaKey;
 
 pub struct Cluster {
+    pub id: String,
     pub rng: Rng,
     pub now: MonoTime,
     pub config: ControllerConfig,
@@ -90,6 +90,7 @@ impl Cluster {
     /// Formats three initial voters.
     pub fn format(seed: u64) -> Cluster {
         let mut cluster = Cluster {
+            id: "test".into(),
             rng: Rng::new(seed),
             now: MonoTime::ZERO,
             config: ControllerConfig::new(Plugins::default().with_manager(Store)),
@@ -125,13 +126,31 @@ impl Cluster {
     /// Gives a node a new disk, with which it joins the cluster.
     pub fn format_node(&mut self, id: NodeId) {
         let mut disk = Disk::default();
-        let identity = StoredRaft::join(&mut disk, CLUSTER_ID, id, &mut self.rng).unwrap();
+        let identity = StoredRaft::join(&mut disk, &self.id, id, &mut self.rng).unwrap();
         self.install_disk(&identity, disk);
+    }
+
+    /// Replaces all nodes by a new cluster of three, with the metadata of these sources.
+    pub fn recover(&mut self, sources: &mut [Disk]) -> Result<RecoveryReport, RecoveryError> {
+        let mut disk = Disk::default();
+        let wall_time =
+            WallTime(1_800_000_000_000 + self.now.since(MonoTime::ZERO).as_millis() as i64);
+        let config = raft_config(NodeId(1));
+        let report = recover_cluster(sources, &mut disk, &config, wall_time, &mut self.rng)?;
+
+        self.nodes.clear();
+        self.disks.clear();
+        self.isolated.clear();
+        self.id = report.identity.cluster_id.clone();
+        self.install_disk(&report.identity, disk);
+        self.format_node(NodeId(2));
+        self.format_node(NodeId(3));
+        Ok(report)
     }
 
     fn new_identity(&mut self, node_id: NodeId) -> StorageIdentity {
         let directory_id = self.rng.uuid().into();
-        StorageIdentity { cluster_id: CLUSTER_ID.into(), node_id, directory_id }
+        StorageIdentity { cluster_id: self.id.clone(), node_id, directory_id }
     }
 
     fn install_disk(&mut self, identity: &StorageIdentity, disk: Disk) {
@@ -141,6 +160,7 @@ impl Cluster {
 
     /// Starts each node that has a disk and does not run.
     pub fn start_nodes(&mut self) -> Checked {
+        let mut started = Vec::new();
         for (&id, (_, disk)) in &self.disks {
             if self.nodes.contains_key(&id) {
                 continue;
@@ -148,14 +168,17 @@ impl Cluster {
 
             disk.restore_power(&mut self.rng);
             let rng = self.rng.fork();
-            let raft = StoredRaft::open(disk.clone(), CLUSTER_ID, raft_config(id), rng, self.now)
+            let raft = StoredRaft::open(disk.clone(), &self.id, raft_config(id), rng, self.now)
                 .map_err(|error| format!("node {id} does not start: {error}"))?;
 
-            let controller = QuorumController::new(CLUSTER_ID, self.config.clone());
+            let controller = QuorumController::new(&self.id, self.config.clone());
             let controller = RaftController::new(controller, self.limits.clone(), self.rng.fork());
             self.nodes.insert(id, Node { raft, controller, pending_calls: BTreeSet::new() });
+            started.push(id);
         }
-        Ok(())
+
+        // A new `StoredRaft` has outputs, but may have no deadline.
+        started.into_iter().try_for_each(|id| self.handle(id, RaftInput::Tick))
     }
 
     /// The active controller of the latest epoch.
@@ -329,7 +352,7 @@ impl Cluster {
     }
 }
 
-fn raft_config(id: NodeId) -> Config {
+pub fn raft_config(id: NodeId) -> Config {
     let mut config = Config::new(ReplicaKey::new(id, None));
     config.endpoints = vec![Endpoint { name: "RAFT".into(), host: format!("node-{id}"), port: 1 }];
     config.bootstrap_server_count = NODES.len();

@@ -42,6 +42,11 @@ impl Disk {
         }
     }
 
+    /// All that was written, synced or not.
+    pub fn content(&self) -> [MemoryRaftStorage; 3] {
+        self.0.borrow().written.clone()
+    }
+
     fn read<T>(
         &self,
         part: usize,

@@ -4,21 +4,30 @@
 //! - The active controller has every value that was acknowledged before it became active.
 //! - Each request has exactly one response, unless its node crashes.
 //! - After the faults, all nodes are registered voters with equal images.
+//!
+//! Then the cluster loses its majority, is recovered from a current or a lagging source, and meets
+//! further faults.
+//!
+//! - The new cluster has all that its newest source had, and no counter is below an earlier value.
+//! - No old storage opens in the new cluster, and no broker of the old cluster registers.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
 use quorate_controller::manager::decode_response;
-use quorate_protocol::messages::Response;
+use quorate_protocol::messages::{AllocateProducerIdsRequest, BrokerHeartbeatRequest, Response};
 use quorate_raft::rpc::{self, RemoveVoterRequest};
-use quorate_raft::{RaftInput, RequestId};
-use quorate_types::{Epoch, NodeId, ReplicaKey};
+use quorate_raft::{RaftInput, RaftStorageError, RequestId, StoredRaft};
+use quorate_types::{Epoch, ErrorCode, NodeId, ReplicaKey};
 
-use crate::cluster::{Checked, Cluster, NODES, Store, VALUES, put_request};
+use crate::cluster::{Checked, Cluster, NODES, Node, Store, VALUES, put_request, raft_config};
+use crate::{add_broker, call, create_topic, error_codes, heartbeat, registration, standby};
 
 const SECOND: Duration = Duration::from_secs(1);
 const FAULTS_PER_SEED: usize = 25;
+const FAULTS_AFTER_RECOVERY: usize = 5;
+const BROKER: i32 = 11;
 
 #[test]
 fn no_acknowledged_request_is_lost_under_random_faults() {
@@ -36,7 +45,7 @@ fn the_test_finds_a_storage_that_skips_its_syncs() {
     let failures = [0, 1, 2, 3].map(|seed| {
         let mut test = FaultTest::new(seed);
         test.skips_syncs = true;
-        test.run().expect_err("the defect has gone unnoticed")
+        test.run(2 * FAULTS_PER_SEED).expect_err("the defect has gone unnoticed")
     });
     assert!(failures.iter().any(|failure| failure.contains("is lost")), "{failures:?}");
 }
@@ -45,7 +54,11 @@ fn run_seeds(seeds: Range<u64>) {
     let mut counts = Counts::default();
     for seed in seeds {
         let mut test = FaultTest { counts, ..FaultTest::new(seed) };
-        if let Err(failure) = test.run() {
+        let result = test
+            .run(FAULTS_PER_SEED)
+            .and_then(|()| test.lose_majority(seed % 2 == 0))
+            .and_then(|()| test.run(FAULTS_AFTER_RECOVERY));
+        if let Err(failure) = result {
             panic!("seed {seed}, at {:?}: {failure}", test.cluster.now);
         }
 
@@ -100,10 +113,11 @@ impl FaultTest {
         }
     }
 
-    fn run(&mut self) -> Checked {
+    fn run(&mut self, fault_count: usize) -> Checked {
+        self.is_writing = true;
         self.heal()?;
         self.cluster.is_lossy = true;
-        for _ in 0..FAULTS_PER_SEED {
+        for _ in 0..fault_count {
             self.inject_fault()?;
             let duration = self.cluster.rng.duration(SECOND / 5, 6 * SECOND);
             self.run_for(duration)?;
@@ -119,12 +133,95 @@ impl FaultTest {
         self.heal()?;
         self.run_for(5 * SECOND)?;
 
+        self.wait_until_settled()
+    }
+
+    fn wait_until_settled(&mut self) -> Checked {
         self.is_writing = false;
         let deadline = self.cluster.now + 60 * SECOND;
-        while self.check_recovery().is_err() && self.cluster.now < deadline {
+        while self.check_settled().is_err() && self.cluster.now < deadline {
             self.run_for(Duration::from_millis(130))?;
         }
-        self.check_recovery()
+        self.check_settled()
+    }
+
+    /// Destroys all disks but those of one standby and, unless `is_lagging`, of the leader.
+    fn lose_majority(&mut self, is_lagging: bool) -> Checked {
+        let active = self.cluster.active().ok_or("no controller is active")?;
+        let standby = standby(&self.cluster);
+        add_broker(&mut self.cluster, active, BROKER);
+        create_topic(&mut self.cluster, active, "topic", vec![BROKER]);
+        self.run_for(SECOND)?;
+
+        // The standby misses writes, and the changes of all counters.
+        let known_to_standby = self.acknowledged.clone();
+        self.cluster.isolated.insert(standby);
+        self.is_writing = true;
+        self.run_for(2 * SECOND)?;
+        self.is_writing = false;
+        self.run_for(SECOND)?;
+        self.raise_counters(active);
+        let old_counters = self.counters(active);
+        let old_registration = registration(&mut self.cluster, BROKER + 1);
+
+        let survivors = if is_lagging { vec![standby] } else { vec![standby, active] };
+        let mut sources =
+            Vec::from_iter(survivors.iter().map(|id| self.cluster.disks[id].1.clone()));
+        sources.iter().for_each(|disk| disk.restore_power(&mut self.cluster.rng));
+        let report = self.cluster.recover(&mut sources).map_err(|error| error.to_string())?;
+        assert_eq!(Some(&report.source.identity.node_id), survivors.last());
+        if is_lagging {
+            self.acknowledged = known_to_standby;
+        }
+
+        for (id, disk) in survivors.into_iter().zip(sources) {
+            let rng = self.cluster.rng.fork();
+            let old =
+                StoredRaft::open(disk, &self.cluster.id, raft_config(id), rng, self.cluster.now);
+            assert!(matches!(old, Err(RaftStorageError::ForeignStorage { .. })), "{old:?}");
+        }
+
+        // The cluster survives no failure before its voters have joined.
+        self.start_nodes()?;
+        self.wait_until_settled()?;
+        let active = self.cluster.active().ok_or("no recovered controller is active")?;
+        let refusal = error_codes(call(&mut self.cluster, active, old_registration));
+        assert_eq!(refusal, [ErrorCode::InconsistentClusterId]);
+
+        let counters = self.counters(active);
+        if counters.iter().zip(old_counters).any(|(new, old)| *new <= old) {
+            return Err(format!("the counters {counters:?} do not exceed {old_counters:?}"));
+        }
+        Ok(())
+    }
+
+    fn raise_counters(&mut self, active: NodeId) {
+        let cluster = &mut self.cluster;
+        for want_fence in [true, false, true, false] {
+            let request =
+                BrokerHeartbeatRequest { want_fence, ..heartbeat(cluster, active, BROKER) };
+            assert_eq!(error_codes(call(cluster, active, request)), []);
+        }
+
+        let broker_epoch = heartbeat(cluster, active, BROKER).broker_epoch;
+        let request =
+            AllocateProducerIdsRequest { broker_id: BROKER, broker_epoch, ..Default::default() };
+        assert_eq!(error_codes(call(cluster, active, request)), []);
+    }
+
+    /// The quorum's epoch, the end of the log, the epochs of the partition, and the next producer
+    /// id.
+    fn counters(&self, id: NodeId) -> [i64; 5] {
+        let Node { raft, controller, .. } = &self.cluster.nodes[&id];
+        let image = controller.image();
+        let partition = image.topics().by_name("topic").unwrap().partition(0).unwrap();
+        [
+            raft.raft().epoch().0.into(),
+            raft.raft().log_end().0,
+            partition.leader_epoch.0.into(),
+            partition.partition_epoch.0.into(),
+            image.producer_ids().next.unwrap_or_default(),
+        ]
     }
 
     fn inject_fault(&mut self) -> Checked {
@@ -276,7 +373,7 @@ impl FaultTest {
         }
     }
 
-    fn check_recovery(&self) -> Checked {
+    fn check_settled(&self) -> Checked {
         let active = self.cluster.active().ok_or("no controller is active")?;
         self.check_acknowledged(active)?;
         if !self.are_voters_settled() {

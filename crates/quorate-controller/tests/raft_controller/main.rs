@@ -4,6 +4,7 @@ mod backlog;
 mod cluster;
 mod disk;
 mod faults;
+mod recovery;
 
 use std::time::Duration;
 
@@ -11,15 +12,16 @@ use quorate_controller::manager::decode_response;
 use quorate_controller::{ApiError, Plugins, feature_upgrade};
 use quorate_metadata::Features;
 use quorate_protocol::messages::broker_registration::Feature;
+use quorate_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
 use quorate_protocol::messages::{
-    BrokerHeartbeatRequest, BrokerRegistrationRequest, ProduceRequest, Request, Response,
-    UpdateFeaturesRequest,
+    BrokerHeartbeatRequest, BrokerRegistrationRequest, CreateTopicsRequest, ProduceRequest,
+    Request, Response, UpdateFeaturesRequest,
 };
 use quorate_raft::rpc::{self, RemoveVoterRequest};
 use quorate_raft::{RaftBatch, RaftInput, RaftStorage, RequestId};
 use quorate_types::{ErrorCode, IncarnationId, NodeId, Offset, VersionRange};
 
-use crate::cluster::{CLUSTER_ID, Checked, Cluster, Store, VALUES, put_request};
+use crate::cluster::{Checked, Cluster, Store, VALUES, put_request};
 
 fn run_for(cluster: &mut Cluster, seconds: u64) -> Checked {
     let end = cluster.now + Duration::from_secs(seconds);
@@ -63,7 +65,7 @@ fn registration(cluster: &mut Cluster, broker_id: i32) -> BrokerRegistrationRequ
     let ranges = cluster.config.feature_ranges();
     BrokerRegistrationRequest {
         broker_id,
-        cluster_id: CLUSTER_ID.into(),
+        cluster_id: cluster.id.clone(),
         features: ranges.iter().map(|(name, levels)| Feature::new(name, *levels)).collect(),
         log_dirs: vec![cluster.rng.uuid()],
         ..Default::default()
@@ -86,6 +88,20 @@ fn add_broker(cluster: &mut Cluster, active: NodeId, broker_id: i32) {
     let request = registration(cluster, broker_id);
     assert_eq!(error_codes(call(cluster, active, request)), []);
     let request = heartbeat(cluster, active, broker_id);
+    assert_eq!(error_codes(call(cluster, active, request)), []);
+}
+
+/// Creates the topic `name`, with one partition on these brokers.
+fn create_topic(cluster: &mut Cluster, active: NodeId, name: &str, broker_ids: Vec<i32>) {
+    let assignments = vec![CreatableReplicaAssignment { broker_ids, ..Default::default() }];
+    let topic = CreatableTopic {
+        name: name.into(),
+        num_partitions: -1,
+        replication_factor: -1,
+        assignments,
+        ..Default::default()
+    };
+    let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
     assert_eq!(error_codes(call(cluster, active, request)), []);
 }
 

@@ -48,7 +48,8 @@ pub enum SnapshotWriteError {
 
 impl SnapshotBatches {
     /// Begins to encode `image`. `epoch` and `at` are the epoch and the append time of the last
-    /// record that the image contains.
+    /// record that the image contains. If `header` lists no recoveries, the snapshot names the
+    /// image's [last recovery](MetadataImage::last_recovery).
     ///
     /// # Errors
     /// See [`SnapshotWriteError`].
@@ -58,8 +59,14 @@ impl SnapshotBatches {
         epoch: Epoch,
         at: WallTime,
     ) -> Result<SnapshotBatches, SnapshotWriteError> {
+        // A broker that did not learn of a recovery would delete the replicas of lost reassignments.
+        let mut header = header.clone();
+        if header.recoveries.is_empty() {
+            header.recoveries.extend(image.last_recovery().cloned());
+        }
+
         let records = SnapshotRecords::new(image)?;
-        let (writer, first) = SnapshotWriter::new(epoch, header, at)?;
+        let (writer, first) = SnapshotWriter::new(epoch, &header, at)?;
         Ok(SnapshotBatches {
             state: SnapshotBatchesState::Header(writer, first),
             records,

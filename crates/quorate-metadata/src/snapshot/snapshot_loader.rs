@@ -144,6 +144,7 @@ impl SnapshotLoader {
     pub fn finish(mut self) -> Result<LoadedSnapshot, SnapshotLoadError> {
         match self.header {
             Some(header) if self.reader.is_complete() => {
+                self.image.last_recovery = header.recoveries.last().cloned().map(Arc::new);
                 let MetadataImage { configs, topics, .. } = &mut self.image;
                 let exists = |name: &str| topics.by_name(name).is_some();
                 Ok(LoadedSnapshot {

@@ -21,11 +21,12 @@ mod plan;
 use std::path::PathBuf;
 
 use quorate_storage::StorageError;
+pub use quorate_types::__private::RecoveryMargins;
 use quorate_types::Epoch;
 
 pub use self::directory::{check_target, write_directory};
 pub(crate) use self::plan::is_replaceable;
-pub use self::plan::{RecoveryMargins, RecoveryPlan, SourceSummary};
+pub use self::plan::{RecoveryPlan, SourceSummary};
 use crate::replica::CodecError;
 
 /// The reason why a log cannot be recovered.

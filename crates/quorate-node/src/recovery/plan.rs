@@ -7,36 +7,20 @@
 //! older recovery is never replaced: a forgotten directory must not undo the work of months. The
 //! log of the replaced recovery is a source too, and only followers that have no more records than
 //! that source receive the new snapshot.
-//!
-//! **The new epoch** exceeds all epochs of the sources by a margin, because other nodes may have
-//! reached larger epochs. It is also at least the number of seconds since 2025. So it exceeds the
-//! epochs of an earlier recovery that no source knows, such as a recovery from the same backup. All
-//! other margins grow with the epoch.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use quorate_protocol::snapshot::SnapshotHeader;
+use quorate_types::__private::{RecoveryMargins, clock_epoch, recovery_start};
 use quorate_types::{
     Epoch, KRaftVersion, NodeId, Offset, OffsetAndEpoch, RecoveryPoint, VoterSet, WallTime,
 };
 
 use super::RecoverError;
 
-/// The start of 2025, in seconds since 1970.
-const CLOCK_START_SECONDS: i64 = 1_735_689_600;
-
 /// How long a recovery can be replaced, in seconds and so in epochs.
 const REPLACEABLE_SECONDS: i64 = 24 * 60 * 60;
-
-/// The offsets that a recovery skips for each epoch.
-const OFFSETS_PER_EPOCH: i64 = 100_000;
-
-/// Nodes follow no larger epoch unless they are close to it already.
-const MAX_EPOCH: i32 = i32::MAX / 2;
-
-/// Nodes accept offsets up to twice this limit.
-const MAX_OFFSET: i64 = i64::MAX / 4;
 
 /// The number of recoveries that a log remembers.
 const MAX_RECOVERIES: usize = 100;
@@ -54,23 +38,6 @@ pub struct SourceSummary {
     pub voters: Vec<NodeId>,
     /// The recoveries in the newest snapshot that lists any. Kafka's own snapshots list none.
     pub recoveries: Vec<RecoveryPoint>,
-}
-
-/// How far a recovery raises counters, so that no value of the lost records is used again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RecoveryMargins {
-    /// For the epochs of the quorum, and those in the state, such as leader and partition epochs.
-    pub epochs: i32,
-    /// For the offsets of the log, and so for broker epochs.
-    pub offsets: i64,
-    /// For producer ids.
-    pub producer_ids: i64,
-}
-
-impl RecoveryMargins {
-    /// The smallest margins.
-    pub const MIN: RecoveryMargins =
-        RecoveryMargins { epochs: 1_000, offsets: 100_000_000, producer_ids: 100_000_000 };
 }
 
 /// The decisions of a recovery.
@@ -114,19 +81,9 @@ impl RecoveryPlan {
         let epochs = sources.iter().map(|source| source.end.epoch.max(source.quorum_epoch));
         let seen_epoch = epochs.max().unwrap_or_default();
         let seen_offset = sources.iter().map(|source| source.end.offset).max().unwrap_or_default();
-
-        // A log that was just recovered is ahead of the clock. The clock has to stay ahead of that
-        // log, or two recoveries from one of its backups would be equal.
-        let margin = i64::from(RecoveryMargins::MIN.epochs);
         let earlier_count = sources.iter().map(|source| source.recoveries.len()).max().unwrap_or(0);
-        let by_clock = clock_epoch(now) + 2 * margin * earlier_count as i64;
-        let epoch = (i64::from(seen_epoch.0) + margin).max(by_clock);
-        let epoch = Epoch(i32::try_from(epoch).unwrap_or(i32::MAX));
-        if epoch.0 > MAX_EPOCH || seen_offset.0 > MAX_OFFSET {
-            return Err(RecoverError::OutOfRange { epoch });
-        }
-        let offset = (seen_offset + RecoveryMargins::MIN.offsets)
-            .max(Offset(i64::from(epoch.0) * OFFSETS_PER_EPOCH));
+        let start = recovery_start(seen_offset, seen_epoch, earlier_count, now)
+            .map_err(|epoch| RecoverError::OutOfRange { epoch })?;
 
         let (chosen, replaced) = choose_sources(sources, now)?;
         let source = &sources[chosen];
@@ -149,23 +106,19 @@ impl RecoveryPlan {
             }
         }
 
-        let offsets = offset - source.end.offset;
+        let point = RecoveryPoint {
+            start,
+            source: source.end,
+            is_from_backup: source.is_backup,
+            old_voters: old_voters.into_iter().collect(),
+            replaced_logs,
+        };
         Ok(RecoveryPlan {
             chosen,
             replaced,
             replaced_points,
-            point: RecoveryPoint {
-                start: OffsetAndEpoch { offset, epoch },
-                source: source.end,
-                is_from_backup: source.is_backup,
-                old_voters: old_voters.into_iter().collect(),
-                replaced_logs,
-            },
-            margins: RecoveryMargins {
-                epochs: epoch.0 - source.end.epoch.0,
-                offsets,
-                producer_ids: offsets,
-            },
+            margins: RecoveryMargins::of(&point),
+            point,
             time: now,
             earlier_points,
         })
@@ -193,11 +146,6 @@ impl RecoveryPlan {
 /// Whether a recovery in that epoch is recent enough to be replaced.
 pub(crate) fn is_replaceable(epoch: Epoch, now: WallTime) -> bool {
     clock_epoch(now) - i64::from(epoch.0) <= REPLACEABLE_SECONDS
-}
-
-/// The smallest epoch of a recovery at that time.
-fn clock_epoch(now: WallTime) -> i64 {
-    now.0 / 1_000 - CLOCK_START_SECONDS
 }
 
 /// The index of the source to recover, and that of a source whose recovery is replaced.

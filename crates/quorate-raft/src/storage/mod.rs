@@ -5,6 +5,7 @@ mod identity;
 mod memory;
 mod snapshot;
 mod stored_raft;
+mod survivors;
 
 use std::error::Error;
 
@@ -13,11 +14,13 @@ use quorate_types::{NodeId, Offset, ReplicaKey};
 pub use self::identity::StorageIdentity;
 pub use self::memory::MemoryRaftStorage;
 pub use self::stored_raft::{CommittedData, StoredRaft};
+pub use self::survivors::{SurvivingLog, Survivors, SurvivorsError};
 use crate::{FatalError, PersistentStateError, RaftBatch};
 
 /// Ends each error after which an operator may want to replace the disk.
 const REPLACEMENT_RULES: &str = "To replace a lost or damaged storage, let an empty one join the \
-    cluster, while a majority of the voters runs";
+    cluster, while a majority of the voters runs. Without a majority, recover the cluster from its \
+    surviving storages";
 
 /// The durable state of one node: its election state, its latest snapshot, and its log. The first
 /// two are byte strings, which have a version and a checksum of their own. The log is an ordered

@@ -13,7 +13,7 @@ use quorate_types::{Epoch, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoc
 
 use super::identity::ELECTION_STATE;
 use super::snapshot::{SNAPSHOT, Snapshot};
-use super::{RaftPayload, RaftStorage, RaftStorageError, StorageIdentity, failed};
+use super::{RaftPayload, RaftStorage, RaftStorageError, StorageIdentity, Survivors, failed};
 use crate::rpc::{FetchResult, FetchSnapshotResponse, PeerResponse, Response};
 use crate::{
     Config, DiskOp, DiskSeq, ElectionState, LogSummary, PersistentState, PersistentStateError,
@@ -67,7 +67,7 @@ pub struct StoredRaft<S: RaftStorage> {
     raft: Raft<S::Payload>,
     storage: S,
     identity: StorageIdentity,
-    /// At first the empty snapshot `0@0`, which formatting has stored.
+    /// At first the snapshot that formatting has stored, which is usually empty.
     snapshot: Arc<Snapshot>,
     transfers: BTreeMap<OffsetAndEpoch, Transfer>,
     /// The chunks of the leader's snapshot. After a crash, Raft fetches them again.
@@ -149,6 +149,24 @@ impl<S: RaftStorage> StoredRaft<S> {
         Ok(identity)
     }
 
+    /// Like [`create`](Self::create), but the new cluster begins with a snapshot of `state`, which
+    /// you have rebuilt from the `survivors` of a lost cluster.
+    ///
+    /// The new cluster id keeps all nodes of the old cluster out. So every other node, also an
+    /// observer, needs an empty storage, with which it [joins](Self::join).
+    ///
+    /// # Errors
+    /// As for `create`. After a crash, repeat the call on another empty storage.
+    pub fn recover(
+        storage: &mut S,
+        config: &Config,
+        survivors: &Survivors<'_, impl RaftStorage>,
+        state: &[u8],
+        rng: &mut Rng,
+    ) -> Result<StorageIdentity, RaftStorageError> {
+        create_cluster(storage, config, survivors.start(), state, rng)
+    }
+
     /// Formats an empty storage as one of several `voters` of a new cluster, so that a test need
     /// not wait for them to join. Needs the feature `test-util`.
     ///
@@ -167,8 +185,7 @@ impl<S: RaftStorage> StoredRaft<S> {
         format(storage, identity, &snapshot)
     }
 
-    /// Starts or restarts a node on a storage that [`create`](Self::create) or [`join`](Self::join)
-    /// has formatted. Call [`poll`](Self::poll) next.
+    /// Starts or restarts a node on a formatted storage. Call [`poll`](Self::poll) next.
     ///
     /// Leave the directory id in [`Config::local`] empty, because the storage supplies it. See
     /// [`Raft::new`] for `rng` and `now`.
@@ -618,12 +635,12 @@ fn format<S: RaftStorage>(
     storage.sync().map_err(failed("sync"))
 }
 
-fn read_snapshot<S: RaftStorage>(storage: &mut S) -> Result<Snapshot, RaftStorageError> {
+pub(super) fn read_snapshot<S: RaftStorage>(storage: &mut S) -> Result<Snapshot, RaftStorageError> {
     let bytes = storage.read_snapshot().map_err(failed("read_snapshot"))?;
     Snapshot::decode(bytes.ok_or(RaftStorageError::Damaged { part: SNAPSHOT })?)
 }
 
-fn read_identity<S: RaftStorage>(
+pub(super) fn read_identity<S: RaftStorage>(
     storage: &mut S,
 ) -> Result<(StorageIdentity, ElectionState), RaftStorageError> {
     match storage.read_election().map_err(failed("read_election"))? {
@@ -655,7 +672,7 @@ fn has_records<S: RaftStorage>(storage: &mut S) -> Result<bool, RaftStorageError
 }
 
 /// Reads the log from the end of the snapshot on, with one payload in memory at a time.
-fn summarize_log<S: RaftStorage>(
+pub(super) fn summarize_log<S: RaftStorage>(
     storage: &mut S,
     snapshot: &Snapshot,
 ) -> Result<LogSummary, RaftStorageError> {

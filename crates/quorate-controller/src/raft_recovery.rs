@@ -1,0 +1,163 @@
+//! Starts a new cluster of [`RaftController`](crate::RaftController)s from the newest survivor.
+
+use std::error::Error;
+use std::fmt;
+use std::time::Duration;
+
+use quorate_engine::{AppliedState, StateSnapshot};
+use quorate_metadata::__private::ImageRecovery;
+use quorate_metadata::balancing::REPLACE_AFTER_CONFIG;
+use quorate_metadata::{MetadataImage, MetadataStateMachine, decode_snapshot, encode_snapshot};
+use quorate_protocol::records::VersionedRecord;
+use quorate_raft::{
+    CommittedData, Config, RaftPayload, RaftStorage, RaftStorageError, StorageIdentity, StoredRaft,
+    SurvivingLog, Survivors, SurvivorsError,
+};
+use quorate_types::{NodeId, RecoveryPoint, Rng, WallTime};
+
+type Cause = Box<dyn Error + Send + Sync>;
+
+/// What [`recover_cluster`] has done. `Display` prints it for the operator.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RecoveryReport {
+    /// The new storage. All other nodes join with its cluster id.
+    pub identity: StorageIdentity,
+    /// The source whose metadata was recovered.
+    pub source: SurvivingLog,
+    /// The registered brokers whose storages were not among the sources. Each may have newer
+    /// metadata.
+    pub missing_brokers: Vec<NodeId>,
+    /// The delay of the repair of replicas, if the recovery has switched the repair off.
+    pub repair_delay: Option<Duration>,
+}
+
+/// Why [`recover_cluster`] has failed. The sources are unchanged.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecoveryError {
+    /// The sources were refused, and nothing was written.
+    #[error(transparent)]
+    Sources(#[from] SurvivorsError),
+    /// The newest source has no usable metadata, and nothing was written.
+    #[error(
+        "the metadata of {identity} cannot be recovered: {error}. Use the version of your program \
+         that has written it, or leave out this source"
+    )]
+    Metadata {
+        /// The newest source.
+        identity: Box<StorageIdentity>,
+        /// The reason.
+        error: Cause,
+    },
+    /// The new storage cannot be formatted.
+    #[error("the recovered metadata cannot be stored: {0}")]
+    Target(RaftStorageError),
+}
+
+/// Starts a new cluster with the metadata of one that has lost its majority, or whose voters all
+/// have new addresses. Needs the feature `raft`.
+///
+/// 1. Stop all controllers and brokers, and pass the storages of all that survive as `sources`.
+///    They are only read. The [newest](Survivors::newest) supplies the metadata.
+/// 2. This function formats the empty storage `target` as the only voter of a new cluster, as
+///    [`StoredRaft::create`] does with `config` and `rng`. `now` is the system's time.
+/// 3. All other nodes [join](StoredRaft::join) with empty storages. **Brokers keep their data
+///    directories, and the ids of those directories.** With a new id, each replica would count as a
+///    replaced disk without data.
+///
+/// Offsets, epochs and producer ids continue far beyond those of the source. Shards lose their
+/// owners, and the repair of replicas is switched off. A broker does not delete a replica that the
+/// recovered metadata lacks, but removes it as `Unknown`.
+///
+/// **The changes that only the lost nodes had are gone.** If a replica left an ISR in such a
+/// change, it can be elected again, which loses the data that was acknowledged without it.
+///
+/// # Errors
+/// See [`RecoveryError`].
+pub fn recover_cluster(
+    sources: &mut [impl RaftStorage],
+    target: &mut impl RaftStorage,
+    config: &Config,
+    now: WallTime,
+    rng: &mut Rng,
+) -> Result<RecoveryReport, RecoveryError> {
+    let mut survivors = Survivors::read(sources, now)?;
+    let source = survivors.newest().clone();
+    let unusable =
+        |error| RecoveryError::Metadata { identity: Box::new(source.identity.clone()), error };
+    let image = read_image(&mut survivors).map_err(unusable)?;
+
+    let point =
+        RecoveryPoint { start: survivors.start(), source: source.end, ..Default::default() };
+    let snapshot = recovered_snapshot(&image, &point, now).map_err(unusable)?;
+    let identity = StoredRaft::recover(target, config, &survivors, &snapshot, rng)
+        .map_err(RecoveryError::Target)?;
+
+    let has_source = |id| survivors.logs().iter().any(|log| log.identity.node_id == id);
+    let brokers = image.brokers().map(|broker| broker.id);
+    Ok(RecoveryReport {
+        identity,
+        source,
+        missing_brokers: brokers.filter(|id| !has_source(*id)).collect(),
+        repair_delay: image.balancer_settings().replace_after,
+    })
+}
+
+/// The metadata at the end of the newest log, without a transaction that is still open.
+fn read_image(survivors: &mut Survivors<'_, impl RaftStorage>) -> Result<MetadataImage, Cause> {
+    let mut applied = AppliedState::<MetadataStateMachine>::new();
+    while let Some(data) = survivors.read_newest(applied.end())? {
+        match data {
+            CommittedData::Snapshot { id, data } => {
+                applied =
+                    AppliedState::from_snapshot(decode_snapshot(id, data)?.image, id, WallTime(0));
+            }
+            CommittedData::Batch(batch) => {
+                let records = VersionedRecord::decode_all(batch.payload.as_chunk())?;
+                applied.apply_batch(&batch.with_payload(records).into())?;
+            }
+        }
+    }
+
+    // Brokers would take an empty image for the loss of all topics.
+    let (image, _) = applied.stable_state();
+    if !image.features().has_metadata_version() {
+        return Err("its log ends before the cluster's first metadata".into());
+    }
+    Ok(image.clone())
+}
+
+fn recovered_snapshot(
+    source: &MetadataImage,
+    point: &RecoveryPoint,
+    now: WallTime,
+) -> Result<Vec<u8>, Cause> {
+    let state = &ImageRecovery::begin(source, point)?.finish()?;
+    Ok(encode_snapshot(&StateSnapshot { state, end: point.start, last_append_time: now })?)
+}
+
+impl fmt::Display for RecoveryReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let SurvivingLog { identity, end, .. } = &self.source;
+        write!(f, "Recovered the metadata of {identity}, whose log ends at {end}. ")?;
+        write!(f, "Any later changes are lost. The only voter is now {}.", self.identity)?;
+
+        for id in &self.missing_brokers {
+            write!(
+                f,
+                "\nThe storage of broker {id} is missing, and may be newer. If it still exists, \
+                 recover again with it before you start any node."
+            )?;
+        }
+        if let Some(delay) = self.repair_delay {
+            write!(
+                f,
+                "\nThe repair of replicas is switched off, because the recovered ISRs may be stale. \
+                 When all brokers are back, set {REPLACE_AFTER_CONFIG} to {} again.",
+                delay.as_millis()
+            )?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,299 @@
+//! What `recover_cluster` refuses and reports, and how it protects the data of brokers.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+use quorate_broker::lifecycle::LifecycleConfig;
+use quorate_broker::replicas::{
+    AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaStorage, ReplicaStorageConfig,
+};
+use quorate_broker::{Broker, BrokerInput, BrokerOutput};
+use quorate_controller::{RecoveryError, recover_cluster};
+use quorate_metadata::{Delta, Loader, MetadataImage, PartitionId, decode_snapshot};
+use quorate_protocol::messages::alter_partition::{
+    BrokerState, RequestPartitionData, RequestTopicData,
+};
+use quorate_protocol::messages::alter_partition_reassignments::{
+    ReassignablePartition, ReassignableTopic,
+};
+use quorate_protocol::messages::{AlterPartitionReassignmentsRequest, AlterPartitionRequest};
+use quorate_protocol::records::VersionedRecord;
+use quorate_raft::{CommittedData, RaftStorage, RaftStorageError, StoredRaft, SurvivorsError};
+use quorate_types::{IncarnationId, NodeId, Offset, Rng, WallTime};
+
+use crate::cluster::{Cluster, VALUES, put_request, raft_config};
+use crate::disk::Disk;
+use crate::{add_broker, call, create_topic, error_codes, heartbeat, put, run_for, standby, start};
+
+fn disk(cluster: &Cluster, id: NodeId) -> Disk {
+    cluster.disks[&id].1.clone()
+}
+
+fn image(cluster: &Cluster) -> &MetadataImage {
+    cluster.nodes[&cluster.active().unwrap()].controller.image()
+}
+
+#[test]
+fn a_later_epoch_wins_over_a_longer_log_and_uncommitted_records_count() {
+    let mut cluster = Cluster::format(1);
+    let deposed = start(&mut cluster);
+
+    // Each leader in turn is cut off, and appends records that it cannot commit.
+    cluster.isolated.insert(deposed);
+    (100..200).for_each(|key| cluster.submit(deposed, key, put_request(key, "lost")));
+    run_for(&mut cluster, 8).unwrap();
+    let successor = cluster.active().unwrap();
+    cluster.isolated.insert(successor);
+    cluster.submit(successor, 1, put_request(1, "uncommitted"));
+    run_for(&mut cluster, 1).unwrap();
+    let log_end = |id| cluster.nodes[&id].raft.raft().log_end();
+    assert!(log_end(deposed) > log_end(successor));
+
+    let mut sources = [disk(&cluster, successor), disk(&cluster, deposed)];
+    let before = sources.each_ref().map(Disk::content);
+    assert_eq!(cluster.recover(&mut sources).unwrap().source.identity.node_id, successor);
+    assert_eq!(sources.each_ref().map(Disk::content), before);
+
+    start(&mut cluster);
+    let values: Vec<_> = VALUES.iter(image(&cluster)).map(Result::unwrap).collect();
+    assert_eq!(values, [(1, "uncommitted".to_owned())]);
+}
+
+#[test]
+fn the_report_names_missing_brokers_and_the_repair_stays_off() {
+    let mut cluster = Cluster::format(1);
+    cluster.config.replace_after = Some(Duration::from_secs(30));
+    let active = start(&mut cluster);
+    (11..=12).for_each(|id| add_broker(&mut cluster, active, id));
+
+    let mut observer = Disk::default();
+    StoredRaft::join(&mut observer, &cluster.id, NodeId(11), &mut cluster.rng).unwrap();
+    let report = cluster.recover(&mut [observer, disk(&cluster, active)]).unwrap();
+    assert_eq!(report.missing_brokers, [NodeId(12)]);
+
+    let text = report.to_string();
+    for part in [
+        &format!("the metadata of node {active}/"),
+        "The storage of broker 12 is missing",
+        "set quorate.balancer.replace.after.ms to 30000 again",
+        &cluster.id,
+    ] {
+        assert!(text.contains(part), "{text}");
+    }
+
+    start(&mut cluster);
+    assert_eq!(image(&cluster).balancer_settings().replace_after, None);
+}
+
+#[test]
+fn a_refused_recovery_says_why_and_writes_nothing() {
+    let mut cluster = Cluster::format(1);
+    let active = start(&mut cluster);
+    let good = disk(&cluster, active);
+    let joined = |cluster_id: &str| {
+        let mut disk = Disk::default();
+        StoredRaft::join(&mut disk, cluster_id, NodeId(9), &mut Rng::new(1)).unwrap();
+        disk
+    };
+
+    // This log ends after the records of the first election.
+    let mut early = disk(&cluster, standby(&cluster));
+    early.truncate(Offset(3)).unwrap();
+
+    for (mut sources, now, reason) in [
+        (vec![], 0, "no source contains any records"),
+        (vec![joined(&cluster.id)], 0, "no source contains any records"),
+        (vec![good.clone(), joined("other")], 0, "different clusters"),
+        (vec![good.clone(), Disk::default()], 0, "source number 2 cannot be read"),
+        (vec![early], 0, "ends before the cluster's first metadata"),
+        (vec![good.clone()], i64::MAX, "check the clock"),
+    ] {
+        let mut target = Disk::default();
+        let config = raft_config(NodeId(1));
+        let result =
+            recover_cluster(&mut sources, &mut target, &config, WallTime(now), &mut cluster.rng);
+
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains(reason), "{error}");
+        assert_eq!(target.content(), Disk::default().content());
+    }
+
+    // A source is no target.
+    let before = good.content();
+    let config = raft_config(active);
+    let result = recover_cluster(
+        &mut [good.clone()],
+        &mut good.clone(),
+        &config,
+        WallTime(0),
+        &mut cluster.rng,
+    );
+    assert!(matches!(result, Err(RecoveryError::Target(RaftStorageError::AlreadyFormatted(_)))));
+    assert_eq!(good.content(), before);
+}
+
+#[test]
+fn a_recovered_cluster_can_be_recovered_again_but_not_together_with_the_old_one() {
+    let mut cluster = Cluster::format(1);
+    let active = start(&mut cluster);
+    let old = disk(&cluster, active);
+    cluster.recover(&mut [old.clone()]).unwrap();
+    let active = start(&mut cluster);
+    put(&mut cluster, active, 1, "after the first recovery").unwrap();
+    let first = image(&cluster).last_recovery().unwrap().clone();
+
+    let new = disk(&cluster, active);
+    let result = cluster.recover(&mut [old, new.clone()]);
+    assert!(matches!(result, Err(RecoveryError::Sources(SurvivorsError::DifferentClusters(_)))));
+
+    cluster.recover(&mut [new]).unwrap();
+    start(&mut cluster);
+    let second = image(&cluster).last_recovery().unwrap();
+    assert!(second.start.epoch > first.start.epoch && second.start.offset > first.start.offset);
+    assert_eq!(VALUES.iter(image(&cluster)).count(), 1);
+}
+
+#[test]
+fn a_replica_of_a_lost_reassignment_is_not_removed_as_moved() {
+    let mut cluster = Cluster::format(1);
+    cluster.limits.max_snapshot_interval = Duration::from_secs(20);
+    let active = start(&mut cluster);
+    (11..=12).for_each(|id| add_broker(&mut cluster, active, id));
+    create_topic(&mut cluster, active, "topic", vec![11]);
+    run_for(&mut cluster, 1).unwrap();
+
+    let source = standby(&cluster);
+    cluster.isolated.insert(source);
+    let partition = move_from_11_to_12(&mut cluster, active);
+    cluster.recover(&mut [disk(&cluster, source)]).unwrap();
+
+    // The broker starts from the recovered snapshot, and then from a later one, which restarted
+    // controllers have loaded.
+    for is_later in [false, true] {
+        cluster.nodes.clear();
+        let active = start(&mut cluster);
+        let start = image(&cluster).last_recovery().unwrap().start.offset;
+        assert_eq!(cluster.nodes[&active].raft.snapshot_end() > start, is_later);
+        assert_eq!(
+            image(&cluster).topics().partition(partition).unwrap().replicas[..],
+            [NodeId(11)]
+        );
+
+        let reasons = removals_at_start(&mut cluster, active, partition);
+        assert_eq!(reasons, [RemovalReason::Unknown]);
+        run_for(&mut cluster, 30).unwrap();
+    }
+}
+
+/// Reassigns the only partition, and completes the reassignment as its leader would.
+fn move_from_11_to_12(cluster: &mut Cluster, active: NodeId) -> PartitionId {
+    let partitions = vec![ReassignablePartition { replicas: Some(vec![12]), ..Default::default() }];
+    let topics = vec![ReassignableTopic { name: "topic".into(), partitions, ..Default::default() }];
+    let request = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
+    assert_eq!(error_codes(call(cluster, active, request)), []);
+
+    let id = PartitionId::new(image(cluster).topics().by_name("topic").unwrap().id(), 0);
+    let partition = image(cluster).topics().partition(id).unwrap();
+    let epoch = |broker_id| heartbeat(cluster, active, broker_id).broker_epoch;
+    let member =
+        |broker_id| BrokerState { broker_id, broker_epoch: epoch(broker_id), ..Default::default() };
+    let partitions = vec![RequestPartitionData {
+        leader_epoch: partition.leader_epoch.0,
+        partition_epoch: partition.partition_epoch.0,
+        new_isr_with_epochs: vec![member(11), member(12)],
+        ..Default::default()
+    }];
+    let topics = vec![RequestTopicData { topic_id: id.topic.0, partitions, ..Default::default() }];
+    let request = AlterPartitionRequest {
+        broker_id: 11,
+        broker_epoch: epoch(11),
+        topics,
+        ..Default::default()
+    };
+    call(cluster, active, request);
+
+    assert_eq!(image(cluster).topics().partition(id).unwrap().replicas[..], [NodeId(12)]);
+    id
+}
+
+/// Starts broker 12 with this replica on its disk, in the way that the guide shows.
+fn removals_at_start(
+    cluster: &mut Cluster,
+    active: NodeId,
+    partition: PartitionId,
+) -> Vec<RemovalReason> {
+    let config = LifecycleConfig::new(NodeId(12), &cluster.id, IncarnationId(cluster.rng.uuid()));
+    let directories = ReplicaStorageConfig::new(vec![(config.directories[0], "memory".into())]);
+    let mut broker = Broker::new(config, Default::default(), directories);
+    let mut loader = Loader::new(Default::default());
+    let mut storage = OneReplica { partition, removals: Vec::new() };
+    broker.handle(cluster.now, BrokerInput::Start);
+
+    let deadline = cluster.now + Duration::from_secs(10);
+    while storage.removals.is_empty() && cluster.now < deadline {
+        cluster.step().unwrap();
+        let stored = &mut cluster.nodes.get_mut(&active).unwrap().raft;
+        while let Some(committed) = stored.read_committed(loader.end()).unwrap() {
+            match committed {
+                CommittedData::Snapshot { id, data } => {
+                    loader.load_snapshot(decode_snapshot(id, data).unwrap()).unwrap()
+                }
+                CommittedData::Batch(batch) => {
+                    let records = VersionedRecord::decode_all(&batch.payload).unwrap();
+                    loader.apply_committed(&[batch.with_payload(records).into()]).unwrap();
+                }
+            }
+        }
+        loader.update_leader_high_watermark(stored.raft().leader_high_watermark());
+        let mut publish = |_: &Delta, image: &MetadataImage, end| {
+            broker.publish_image(cluster.now, image.clone(), end)
+        };
+        loader.publish(&mut publish).unwrap();
+
+        broker.handle(cluster.now, BrokerInput::Tick);
+        while let Some(job) = broker.poll_storage_job() {
+            broker.on_storage_job_done(cluster.now, job.run(&mut storage));
+        }
+        while let Some(output) = broker.poll() {
+            if let BrokerOutput::Send { id, request } = output {
+                let response = call(cluster, active, request);
+                broker.handle(cluster.now, BrokerInput::Response { id, response });
+            }
+        }
+    }
+    storage.removals
+}
+
+struct OneReplica {
+    partition: PartitionId,
+    removals: Vec<RemovalReason>,
+}
+
+impl ReplicaStorage for OneReplica {
+    fn recover(
+        &mut self,
+        _: &ReplicaDirectory,
+        _: &BTreeSet<PartitionId>,
+    ) -> io::Result<Vec<PartitionId>> {
+        Ok(vec![self.partition])
+    }
+
+    fn assign(&mut self, _: &AssignedReplica) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn remove(
+        &mut self,
+        _: PartitionId,
+        _: &ReplicaDirectory,
+        reason: RemovalReason,
+    ) -> io::Result<()> {
+        self.removals.push(reason);
+        Ok(())
+    }
+
+    fn close(&mut self, _: &ReplicaDirectory) -> io::Result<()> {
+        Ok(())
+    }
+}
