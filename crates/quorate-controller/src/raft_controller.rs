@@ -147,24 +147,37 @@ pub enum RaftControllerError {
 ///
 /// # The event loop
 ///
-/// Run these steps after each input of Raft, after you have [submitted](Self::submit) requests, and
-/// at the [`deadline`](Self::deadline). Submit all waiting requests first, so that they share one
-/// sync of the disk.
+/// Run a round whenever inputs of Raft or requests are waiting, and at the earlier of this type's
+/// [`deadline`](Self::deadline) and Raft's. Take **all** that is waiting before each round. Most
+/// rounds cause a sync, so a loop that took one input for each round would fall behind on a slow
+/// disk. From one second per sync, Raft also needs longer timeouts than its defaults.
 ///
 /// ```
-/// use quorate_controller::{RaftController, RaftControllerError, RaftControllerOutput};
-/// use quorate_raft::{RaftStorage, StoredRaft};
+/// use quorate_controller::{
+///     ControllerCommand, RaftController, RaftControllerError, RaftControllerOutput,
+/// };
+/// use quorate_raft::{RaftInput, RaftStorage, StoredRaft};
 /// use quorate_types::{MonoTime, WallTime};
 ///
-/// fn run_once<S: RaftStorage>(
+/// fn run_round<S: RaftStorage>(
 ///     controller: &mut RaftController<u64>,
 ///     raft: &mut StoredRaft<S>,
+///     mut inputs: impl Iterator<Item = RaftInput<S::Payload>>,
+///     requests: Vec<(ControllerCommand, u64)>,
 ///     now: MonoTime,
 ///     wall_time: WallTime,
 /// ) -> Result<(), RaftControllerError> {
-///     // 1. Pass on the outputs of Raft. Your driver also sends Raft's messages here.
-///     while let Some(output) = raft.poll(now)? {
-///         controller.on_raft_output(&output);
+///     // 1. Pass on all waiting inputs, with a `Tick` at Raft's deadline, and all requests.
+///     loop {
+///         // Your driver also sends Raft's messages here.
+///         while let Some(output) = raft.poll(now)? {
+///             controller.on_raft_output(&output);
+///         }
+///         let Some(input) = inputs.next() else { break };
+///         raft.raft_mut().handle(now, input);
+///     }
+///     for (command, reply_to) in requests {
+///         controller.submit(command, reply_to);
 ///     }
 ///
 ///     // 2. Let the controller work.
@@ -241,6 +254,8 @@ impl<T> RaftController<T> {
 
     /// Queues a request. Exactly one [`RaftControllerOutput::Response`] with `reply_to` follows,
     /// unless the node stops first. A successful response comes after the commit of its records.
+    /// After NOT_CONTROLLER the request may still take effect, if this node has lost its leadership
+    /// while the records were waiting for their commit.
     ///
     /// Heartbeats overtake the requests of clients, and a request that is still queued when its own
     /// timeout ends fails with REQUEST_TIMED_OUT. Requests wait in the queue while 16 MiB of

@@ -14,6 +14,7 @@ use tempfile::TempDir;
 use tokio::time::Instant;
 
 use crate::encoding::decode;
+use crate::raft_node::STORAGE_FILE;
 use crate::transport::{Message, Transport};
 
 /// The node ids of the voters.
@@ -66,18 +67,37 @@ impl Processes {
             root: TempDir::new()?,
             first_port: first_port.context("there are no free ports")?,
         };
-        processes.cluster_id = processes.run_format(VOTERS[0], "format")?;
+        processes.cluster_id =
+            processes.run_format(processes.command(VOTERS[0], "format")?, VOTERS[0])?;
         Ok(processes)
     }
 
     /// Formats a node that joins the cluster.
     pub fn format(&self, id: i32) -> Result<()> {
-        self.run_format(id, &format!("format --cluster-id={}", self.cluster_id)).map(drop)
+        let subcommand = format!("format --cluster-id={}", self.cluster_id);
+        self.run_format(self.command(id, &subcommand)?, id).map(drop)
+    }
+
+    /// Formats the first voter of a new cluster from the storages of these stopped nodes. The old
+    /// storages of all nodes are moved aside, so format the other nodes next.
+    pub fn recover(&mut self, survivors: &[i32]) -> Result<()> {
+        let old_file = |id| self.directory(id).join("old.redb");
+        for id in 1..i32::from(PORT_COUNT) {
+            let file = self.directory(id).join(STORAGE_FILE);
+            if file.exists() {
+                fs::rename(file, old_file(id))?;
+            }
+        }
+
+        let mut command = self.command(VOTERS[0], "recover")?;
+        command.arg("--from").args(survivors.iter().copied().map(old_file));
+        self.cluster_id = self.run_format(command, VOTERS[0])?;
+        Ok(())
     }
 
     /// Returns the printed cluster id.
-    fn run_format(&self, id: i32, subcommand: &str) -> Result<String> {
-        let output = self.command(id, subcommand)?.output()?;
+    fn run_format(&self, mut command: Command, id: i32) -> Result<String> {
+        let output = command.output()?;
         ensure!(output.status.success(), "formatting has failed: {}", self.log(id)?);
         Ok(String::from_utf8(output.stdout)?.trim().to_owned())
     }

@@ -4,10 +4,10 @@
 //! run on tokio's other threads.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::net::SocketAddr;
-use std::path::PathBuf;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+use std::{fs, io, iter};
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -15,8 +15,12 @@ use quorate_raft::{
     Config, Destination, OutboundId, RaftInput, RaftOutput, RaftStorageError, RequestId, RpcError,
     StoredRaft, rpc,
 };
-use quorate_types::{Endpoint, MonoTime, NodeId, ReplicaKey, Rng};
+use quorate_types::{Endpoint, MonoTime, NodeId, ReplicaKey, Rng, WallTime};
 use tokio::net::TcpListener;
+#[cfg(unix)]
+use tokio::signal::unix::{Signal, SignalKind, signal};
+#[cfg(windows)]
+use tokio::signal::windows::{CtrlC as Signal, ctrl_c};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -26,7 +30,11 @@ use crate::storage::RedbStorage;
 use crate::transport::{Message, Queues, Responder, Transport};
 use crate::warnings::Warnings;
 
-const STORAGE_FILE: &str = "raft.redb";
+/// The name of Raft's storage in the directory of a node.
+pub const STORAGE_FILE: &str = "raft.redb";
+
+/// How long a node waits for the others when it stops. They may be down too.
+pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// So many requests can wait for the loop, which then takes them all at once.
 const QUEUE_CAPACITY: usize = 256;
@@ -60,6 +68,24 @@ pub struct FormatArgs {
     pub cluster_id: Option<String>,
 }
 
+/// The options of a recovery.
+#[derive(clap::Args)]
+pub struct RecoverArgs {
+    /// The first voter of the new cluster.
+    #[command(flatten)]
+    pub node: NodeArgs,
+    /// The storage files of all surviving nodes, which must be stopped.
+    #[arg(long, num_args = 1.., required = true)]
+    pub from: Vec<PathBuf>,
+}
+
+impl RecoverArgs {
+    /// Opens the sources. redb refuses the file of a node that is running.
+    pub fn open_sources(&self) -> Result<Vec<RedbStorage>> {
+        self.from.iter().map(|file| open_storage(file)).collect()
+    }
+}
+
 /// The options of a running node.
 #[derive(clap::Args)]
 pub struct RunArgs {
@@ -79,20 +105,35 @@ pub struct RunArgs {
 /// This is a step of its own. If a start did it, a disk that is not mounted would look like a new
 /// disk.
 pub fn format(args: &FormatArgs) -> Result<String> {
-    let file = args.node.directory.join(STORAGE_FILE);
-    fs::create_dir_all(&args.node.directory)
-        .with_context(|| format!("cannot create {}", args.node.directory.display()))?;
-    let storage = &mut RedbStorage::open(&file)?;
-
+    let storage = &mut create_storage(&args.node)?;
     let rng = &mut new_rng()?;
     let identity = match &args.cluster_id {
         None => StoredRaft::create(storage, &raft_config(&args.node), rng),
         Some(cluster_id) => StoredRaft::join(storage, cluster_id, NodeId(args.node.id), rng),
     };
+
+    let file = args.node.directory.join(STORAGE_FILE);
     Ok(identity.with_context(|| format!("cannot format {}", file.display()))?.cluster_id)
 }
 
-fn raft_config(args: &NodeArgs) -> Config {
+/// Opens the storage of a node for formatting, and creates its file if necessary.
+pub fn create_storage(args: &NodeArgs) -> Result<RedbStorage> {
+    fs::create_dir_all(&args.directory)
+        .with_context(|| format!("cannot create {}", args.directory.display()))?;
+    RedbStorage::open(&args.directory.join(STORAGE_FILE))
+}
+
+/// Opens a storage, but creates no file, for example in the mount point of a missing disk.
+fn open_storage(file: &Path) -> Result<RedbStorage> {
+    let cannot_open = || format!("cannot open {}", file.display());
+    if !file.try_exists().with_context(cannot_open)? {
+        return Err(RaftStorageError::NotFormatted).with_context(cannot_open);
+    }
+    RedbStorage::open(file)
+}
+
+/// The settings of Raft.
+pub fn raft_config(args: &NodeArgs) -> Config {
     let host = args.address.ip().to_string();
     let mut config = Config::new(ReplicaKey::new(NodeId(args.id), None));
     config.endpoints = vec![Endpoint { name: "RAFT".into(), host, port: args.address.port() }];
@@ -106,6 +147,19 @@ pub fn new_rng() -> Result<Rng> {
     Ok(Rng::new(getrandom::u64()?))
 }
 
+/// The system's time.
+pub fn wall_time() -> Result<WallTime> {
+    Ok(WallTime(UNIX_EPOCH.elapsed()?.as_millis().try_into()?))
+}
+
+/// The request to stop gracefully, which is SIGTERM on Unix.
+fn stop_signal() -> io::Result<Signal> {
+    #[cfg(unix)]
+    return signal(SignalKind::terminate());
+    #[cfg(windows)]
+    return ctrl_c();
+}
+
 /// Joins Raft to its disk, the network and the clock.
 pub struct RaftNode {
     /// Raft with its storage.
@@ -114,6 +168,11 @@ pub struct RaftNode {
     pub transport: Transport,
     /// The warnings, whose rate limit the application may also use.
     pub warnings: Warnings,
+    /// Whether SIGTERM has arrived. A controller then stops its Raft.
+    pub is_stop_requested: bool,
+    /// Whether Raft has stopped, after it has handed over its leadership.
+    pub has_stopped: bool,
+    stop_signal: Signal,
     started_at: Instant,
     bootstrap: Vec<String>,
     is_controller: bool,
@@ -121,6 +180,9 @@ pub struct RaftNode {
     calls: JoinSet<EndedCall>,
     raft_requests: mpsc::Receiver<(rpc::Request, Responder)>,
     application_requests: mpsc::Receiver<(Bytes, Responder)>,
+    /// The input for Raft, or the request for the application, that has ended a wait.
+    first_input: Option<RaftInput<Bytes>>,
+    first_request: Option<(Bytes, Responder)>,
     responders: BTreeMap<RequestId, Responder>,
     last_request: RequestId,
 }
@@ -140,16 +202,10 @@ impl RaftNode {
         config.is_controller = is_controller;
 
         let file = args.node.directory.join(STORAGE_FILE);
-        let cannot_start = || format!("cannot start from {}", file.display());
-
-        // Opening would create the file, for example in the mount point of a missing disk.
-        if !file.try_exists().with_context(cannot_start)? {
-            return Err(RaftStorageError::NotFormatted).with_context(cannot_start);
-        }
-        let storage = RedbStorage::open(&file)?;
+        let storage = open_storage(&file)?;
         let stored =
             StoredRaft::open(storage, &args.cluster_id, config, new_rng()?, MonoTime::ZERO)
-                .with_context(cannot_start)?;
+                .with_context(|| format!("cannot start from {}", file.display()))?;
 
         let address = args.node.address;
         let listener = TcpListener::bind(address).await;
@@ -163,12 +219,17 @@ impl RaftNode {
             stored,
             transport,
             warnings: Warnings::default(),
+            is_stop_requested: false,
+            has_stopped: false,
+            stop_signal: stop_signal()?,
             started_at: Instant::now(),
             bootstrap: args.bootstrap.clone(),
             is_controller,
             calls: JoinSet::new(),
             raft_requests,
             application_requests,
+            first_input: None,
+            first_request: None,
             responders: BTreeMap::new(),
             last_request: RequestId(0),
         })
@@ -179,8 +240,42 @@ impl RaftNode {
         MonoTime::ZERO + self.started_at.elapsed()
     }
 
-    /// Executes all outputs of Raft, and shows each of them to `observe`.
-    pub fn run_outputs(&mut self, mut observe: impl FnMut(&RaftOutput<Bytes>)) -> Result<()> {
+    /// Passes all waiting inputs to Raft, executes its outputs, and shows each output to `observe`.
+    pub fn run_raft(&mut self, mut observe: impl FnMut(&RaftOutput<Bytes>)) -> Result<()> {
+        self.run_outputs(&mut observe)?;
+
+        // Messages pile up during a sync. If each round took only one of them and synced again, a
+        // slow disk would keep the others waiting until their senders give up. The count is fixed
+        // beforehand, so that a steady stream of messages does not starve the application.
+        for _ in 0..=self.calls.len() + self.raft_requests.len() {
+            let Some(input) = self.next_input()? else { break };
+            let now = self.now();
+            self.stored.raft_mut().handle(now, input);
+            self.run_outputs(&mut observe)?;
+        }
+
+        self.warnings.check(self.now(), self.stored.raft(), self.is_controller);
+        Ok(())
+    }
+
+    /// Takes all waiting requests for the application. Handle them together, so that their records
+    /// share one sync.
+    pub fn take_requests(&mut self) -> Vec<(Bytes, Responder)> {
+        let waiting = iter::from_fn(|| self.application_requests.try_recv().ok());
+        self.first_request.take().into_iter().chain(waiting).take(QUEUE_CAPACITY).collect()
+    }
+
+    fn next_input(&mut self) -> Result<Option<RaftInput<Bytes>>> {
+        if let Some(input) = self.first_input.take() {
+            return Ok(Some(input));
+        }
+        if let Some(ended) = self.calls.try_join_next() {
+            return Ok(Some(self.on_call_ended(ended?)));
+        }
+        Ok(self.raft_requests.try_recv().ok().map(|request| self.on_request(request)))
+    }
+
+    fn run_outputs(&mut self, observe: &mut impl FnMut(&RaftOutput<Bytes>)) -> Result<()> {
         while let Some(output) = self.stored.poll(self.now())? {
             observe(&output);
             match output {
@@ -201,11 +296,10 @@ impl RaftNode {
                     let including = if is_voter { "including" } else { "without" };
                     tracing::info!("{} voters, {including} this node", voters.len())
                 }
+                RaftOutput::Stopped => self.has_stopped = true,
                 _ => {}
             }
         }
-
-        self.warnings.check(self.now(), self.stored.raft(), self.is_controller);
         Ok(())
     }
 
@@ -239,36 +333,52 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Waits for one event, at most until `deadline`, and passes it to Raft. If requests for the
-    /// application are waiting instead, returns them all. Handle them before you run Raft's
-    /// outputs, so that their records share one sync.
-    pub async fn wait(&mut self, deadline: Option<MonoTime>) -> Result<Vec<(Bytes, Responder)>> {
+    /// Waits until there is something to do, at most until `deadline`. Then call
+    /// [`run_raft`](Self::run_raft) and [`take_requests`](Self::take_requests).
+    pub async fn wait(&mut self, deadline: Option<MonoTime>) -> Result<()> {
         let deadline = deadline.into_iter().chain(self.stored.raft().deadline()).min();
         let timeout = deadline.map_or(Duration::MAX, |deadline| deadline.since(self.now()));
 
-        let mut requests = Vec::new();
-        let input = tokio::select! {
+        self.first_input = Some(tokio::select! {
             // A timer would wait for its next millisecond.
             () = async {}, if timeout.is_zero() => RaftInput::Tick,
             () = tokio::time::sleep(timeout) => RaftInput::Tick,
-            Some(ended) = self.calls.join_next() => {
-                let EndedCall { call, address, result } = ended?;
-                self.warnings.on_call_ended(address, result.as_ref().err());
-                RaftInput::Response { call, result: result.or(Err(RpcError::Disconnected)) }
+            Some(ended) = self.calls.join_next() => self.on_call_ended(ended?),
+            Some(request) = self.raft_requests.recv() => self.on_request(request),
+            Some(request) = self.application_requests.recv() => {
+                self.first_request = Some(request);
+                RaftInput::Tick
             }
-            Some((body, responder)) = self.raft_requests.recv() => {
-                self.last_request.0 += 1;
-                self.responders.insert(self.last_request, responder);
-                RaftInput::Request { from: self.last_request, body }
-            }
-            _ = self.application_requests.recv_many(&mut requests, QUEUE_CAPACITY) => {
-                return Ok(requests);
-            }
-        };
+            _ = self.stop_signal.recv(), if !self.is_stop_requested => self.on_stop_signal(),
+        });
+        Ok(())
+    }
 
-        let now = self.now();
-        self.stored.raft_mut().handle(now, input);
-        Ok(Vec::new())
+    fn on_call_ended(
+        &mut self,
+        EndedCall { call, address, result }: EndedCall,
+    ) -> RaftInput<Bytes> {
+        self.warnings.on_call_ended(address, result.as_ref().err());
+        RaftInput::Response { call, result: result.or(Err(RpcError::Disconnected)) }
+    }
+
+    fn on_request(&mut self, (body, responder): (rpc::Request, Responder)) -> RaftInput<Bytes> {
+        self.last_request.0 += 1;
+        self.responders.insert(self.last_request, responder);
+        RaftInput::Request { from: self.last_request, body }
+    }
+
+    fn on_stop_signal(&mut self) -> RaftInput<Bytes> {
+        tracing::info!("stopping");
+        self.is_stop_requested = true;
+
+        // A leader names its successors, which then need not wait for a timeout. A broker must keep
+        // following the log until its own shutdown is complete.
+        if self.is_controller {
+            RaftInput::Shutdown { within: SHUTDOWN_TIMEOUT }
+        } else {
+            RaftInput::Tick
+        }
     }
 
     /// Sends a request to the application on the leader. It fails if no leader is known.

@@ -37,8 +37,9 @@ const OMISSION_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 ///
 /// # The event loop
 ///
-/// [Submit](Self::submit) commands at any time. Run these steps after each input of Raft, and when
-/// the [`deadline`](Self::deadline) is reached:
+/// [Submit](Self::submit) commands at any time. Run these steps after inputs of Raft, and when the
+/// [`deadline`](Self::deadline) is reached. If several inputs are waiting, repeat step 1 for each
+/// of them before you continue, because step 3 can cause a sync.
 ///
 /// ```
 /// use std::error::Error;

@@ -8,7 +8,7 @@ use quorate_types::NodeId;
 use raft_processes::failover::cluster::Cluster;
 use raft_processes::failover::databases::{self, DatabaseRequest};
 use raft_processes::failover::{broker, controller};
-use raft_processes::raft_node::{self, FormatArgs, RunArgs};
+use raft_processes::raft_node::{self, FormatArgs, RecoverArgs, RunArgs};
 
 /// A failover controller for databases. Without a command, starts six processes and shows
 /// failovers.
@@ -25,6 +25,8 @@ struct Args {
 enum Command {
     /// Prepare the empty directory of a node, and print the id of its cluster.
     Format(FormatArgs),
+    /// Start a new cluster from the survivors of one that has lost its majority, and print its id.
+    Recover(RecoverArgs),
     /// Run a controller, which becomes a voter by itself.
     Controller(RunArgs),
     /// Run the agent of a database server.
@@ -45,6 +47,12 @@ async fn main() -> Result<()> {
     match command {
         Some(Command::Format(args)) => {
             println!("{}", raft_node::format(&args)?);
+            Ok(())
+        }
+        Some(Command::Recover(args)) => {
+            let report = controller::recover(&args)?;
+            eprintln!("{report}");
+            println!("{}", report.identity.cluster_id);
             Ok(())
         }
         Some(Command::Controller(node)) => {

@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use quorate_broker::lifecycle::{LifecycleConfig, LifecycleOutput};
+use quorate_broker::lifecycle::{LifecycleConfig, LifecycleOutput, ShutdownReason};
 use quorate_broker::replicas::{
     AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
     ReplicaStorageConfig,
@@ -26,8 +27,9 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
+use super::data_directory;
 use crate::encoding::{decode, encode};
-use crate::raft_node::{RECORDS_PER_SNAPSHOT, RaftNode, RunArgs, new_rng};
+use crate::raft_node::{RECORDS_PER_SNAPSHOT, RaftNode, RunArgs, SHUTDOWN_TIMEOUT, new_rng};
 use crate::transport::Message;
 
 /// The interval of heartbeats, health checks, and the reports of standbys.
@@ -64,9 +66,11 @@ struct Agent {
     broker: Broker,
     replicas: Replicas,
     calls: JoinSet<BrokerInput>,
+    data_directory: PathBuf,
+    stop_reason: Option<ShutdownReason>,
 }
 
-/// Runs until the process is killed, or the node must stop.
+/// Runs until SIGTERM, or until the node must stop.
 pub async fn run(args: &RunArgs, max_level: i16, priority: u32) -> Result<()> {
     let node = RaftNode::start(args, false).await?;
     let incarnation = IncarnationId(new_rng()?.uuid());
@@ -75,22 +79,46 @@ pub async fn run(args: &RunArgs, max_level: i16, priority: u32) -> Result<()> {
     config.labels.insert("priority".to_owned(), priority.to_string());
     config.heartbeat_interval = INTERVAL;
     config.program_levels = ProgramLevels::new(1..=max_level);
+    config.controlled_shutdown_timeout = SHUTDOWN_TIMEOUT;
 
-    let loader = Loader::new(config.program_levels);
-    let directory = (node.stored.identity().directory_id, args.node.directory.clone());
-    let storage = ReplicaStorageConfig::new(vec![directory]);
-    let broker = Broker::new(config, Default::default(), storage);
-    let mut agent =
-        Agent { node, loader, broker, replicas: Replicas::default(), calls: JoinSet::new() };
+    let data_directory = args.node.directory.join("data");
+    let directory_id = data_directory::read_or_create_id(&data_directory)?;
+    if let Some((epoch, replicas)) = data_directory::read_clean_shutdown(&data_directory) {
+        tracing::info!("the previous process has stopped cleanly, with epoch {epoch}");
+        config.previous_broker_epoch = Some(epoch);
+        config.closed_replicas = replicas;
+    }
+
+    let storage = ReplicaStorageConfig::new(vec![(directory_id, data_directory.clone())]);
+    let mut agent = Agent {
+        node,
+        loader: Loader::new(config.program_levels),
+        broker: Broker::new(config, Default::default(), storage),
+        replicas: Replicas::default(),
+        calls: JoinSet::new(),
+        data_directory,
+        stop_reason: None,
+    };
 
     // After a pause, the missed checks must not all send their reports at once.
     let mut checks = tokio::time::interval(INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     let mut input = BrokerInput::Start;
+    let mut is_stopping = false;
     loop {
         agent.follow_log()?;
+        agent.handle_requests();
         agent.run_broker(input)?;
+
+        // The broker hands over its primaries, but gives up on that if no controller responds.
+        if agent.node.is_stop_requested && !is_stopping {
+            is_stopping = true;
+            agent.run_broker(BrokerInput::BeginControlledShutdown)?;
+        }
+        if let Some(reason) = agent.stop_reason {
+            return agent.finish(reason);
+        }
 
         input = tokio::select! {
             Some(response) = agent.calls.join_next() => response?,
@@ -102,15 +130,7 @@ pub async fn run(args: &RunArgs, max_level: i16, priority: u32) -> Result<()> {
                 // controller could elect this replica as a complete one.
                 BrokerInput::WantFence(args.node.directory.join("sick").exists())
             }
-            requests = agent.node.wait(agent.broker.deadline()) => {
-                for (bytes, responder) in requests? {
-                    match agent.handle_request(&bytes) {
-                        Ok(response) => responder.send(response),
-                        Err(error) => responder.refuse(error),
-                    }
-                }
-                BrokerInput::Tick
-            }
+            result = agent.node.wait(agent.broker.deadline()) => result.map(|()| BrokerInput::Tick)?,
         };
     }
 }
@@ -118,7 +138,7 @@ pub async fn run(args: &RunArgs, max_level: i16, priority: u32) -> Result<()> {
 impl Agent {
     fn follow_log(&mut self) -> Result<()> {
         let Agent { node, loader, broker, .. } = self;
-        node.run_outputs(|_| {})?;
+        node.run_raft(|_| {})?;
 
         while let Some(committed) = node.stored.read_committed(loader.end())? {
             match committed {
@@ -172,7 +192,7 @@ impl Agent {
                     });
                 }
                 BrokerOutput::Lifecycle(LifecycleOutput::Stopped(reason)) => {
-                    bail!("the broker has stopped: {reason:?}")
+                    self.stop_reason = Some(reason)
                 }
                 BrokerOutput::Lifecycle(LifecycleOutput::RegistrationRejected(code)) => {
                     let details = format!(
@@ -185,6 +205,21 @@ impl Agent {
                 BrokerOutput::Warning(warning) => tracing::warn!("{warning}"),
             }
         }
+        Ok(())
+    }
+
+    /// A stop is clean if the data is durable, whether a controller has granted it or not.
+    fn finish(&self, reason: ShutdownReason) -> Result<()> {
+        if let Some(epoch) = self.broker.clean_shutdown_epoch() {
+            let directory = &self.data_directory;
+            data_directory::write_clean_shutdown(directory, epoch, self.broker.closed_replicas())
+                .with_context(|| format!("cannot record the clean stop in {}", directory.display()))?;
+        } else if self.broker.lifecycle().epoch().is_some() {
+            bail!("the broker has stopped, but not cleanly: {reason:?}");
+        }
+
+        ensure!(self.node.is_stop_requested, "the broker has stopped: {reason:?}");
+        tracing::info!("the broker has stopped: {reason:?}");
         Ok(())
     }
 
@@ -211,6 +246,15 @@ impl Agent {
             tokio::spawn(self.node.transport.clone().call(address, message, INTERVAL));
         }
         Ok(())
+    }
+
+    fn handle_requests(&mut self) {
+        for (bytes, responder) in self.node.take_requests() {
+            match self.handle_request(&bytes) {
+                Ok(response) => responder.send(response),
+                Err(error) => responder.refuse(error),
+            }
+        }
     }
 
     fn handle_request(&self, bytes: &[u8]) -> Result<Bytes> {
@@ -249,9 +293,10 @@ impl ReplicaStorage for Replicas {
     /// A real agent lists the databases that its server has.
     fn recover(
         &mut self,
-        _: &ReplicaDirectory,
+        directory: &ReplicaDirectory,
         expected: &BTreeSet<PartitionId>,
     ) -> io::Result<Vec<PartitionId>> {
+        data_directory::remove_clean_shutdown(directory.path())?;
         Ok(expected.iter().copied().collect())
     }
 
@@ -265,6 +310,8 @@ impl ReplicaStorage for Replicas {
         Ok(())
     }
 
+    /// A real agent deletes a database only if the reason says that it was deleted or moved. After
+    /// a recovery, an unknown database may be the only copy.
     fn remove(
         &mut self,
         id: PartitionId,
@@ -275,6 +322,7 @@ impl ReplicaStorage for Replicas {
         Ok(())
     }
 
+    /// A real agent stops its server here, and waits until all its data is durable.
     fn close(&mut self, _: &ReplicaDirectory) -> io::Result<()> {
         Ok(())
     }

@@ -1,17 +1,18 @@
 //! The process of a controller: a `RaftController` on a voting Raft.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use anyhow::Result;
 use quorate_controller::{
     ControllerCommand, ControllerConfig, QuorumController, RaftController, RaftControllerConfig,
-    RaftControllerOutput,
+    RaftControllerOutput, RecoveryReport, recover_cluster,
 };
 use quorate_protocol::messages::Request;
-use quorate_types::WallTime;
 use tokio::time::Instant;
 
-use crate::raft_node::{RaftNode, RunArgs, new_rng};
+use crate::raft_node::{
+    RaftNode, RecoverArgs, RunArgs, create_storage, new_rng, raft_config, wall_time,
+};
 use crate::transport::{MAX_MESSAGE_BYTES, Responder};
 
 /// This is tiny, so that a short run has snapshots. A real program keeps the default.
@@ -29,26 +30,17 @@ struct Caller {
     version: i16,
 }
 
-/// Runs until the process is killed, or the node must stop.
+/// Runs until SIGTERM, or until the node must stop.
 pub async fn run(args: &RunArgs, config: ControllerConfig) -> Result<()> {
     let mut node = RaftNode::start(args, true).await?;
     let mut controller = new_controller(&args.cluster_id, config)?;
 
     loop {
-        // 1. The controller learns who leads, and what is committed.
-        node.run_outputs(|output| controller.on_raft_output(output))?;
+        // 1. Raft takes all waiting inputs. The controller learns who leads, and what is committed.
+        node.run_raft(|output| controller.on_raft_output(output))?;
 
-        // 2. It applies committed records, handles requests, and writes snapshots.
-        let wall_time = WallTime(UNIX_EPOCH.elapsed()?.as_millis().try_into()?);
-        controller.process(node.now(), wall_time, &mut node.stored)?;
-
-        // 3. Its outputs are executed.
-        while let Some(output) = controller.poll() {
-            execute(&node, output)?;
-        }
-
-        // All waiting requests are submitted before the next round, so that they share one sync.
-        for (bytes, responder) in node.wait(controller.deadline()).await? {
+        // All waiting requests are submitted too, so that they share one sync.
+        for (bytes, responder) in node.take_requests() {
             match Request::decode_with_key(&bytes) {
                 Ok((request, version)) => {
                     let command =
@@ -58,7 +50,27 @@ pub async fn run(args: &RunArgs, config: ControllerConfig) -> Result<()> {
                 Err(error) => responder.refuse(error),
             }
         }
+
+        // 2. It applies committed records, handles requests, and writes snapshots.
+        controller.process(node.now(), wall_time()?, &mut node.stored)?;
+
+        // 3. Its outputs are executed.
+        while let Some(output) = controller.poll() {
+            execute(&node, output)?;
+        }
+
+        if node.has_stopped {
+            return Ok(());
+        }
+        node.wait(controller.deadline()).await?;
     }
+}
+
+/// Formats the first controller of a new cluster with the metadata of the newest survivor.
+pub fn recover(args: &RecoverArgs) -> Result<RecoveryReport> {
+    let sources = &mut args.open_sources()?;
+    let target = &mut create_storage(&args.node)?;
+    Ok(recover_cluster(sources, target, &raft_config(&args.node), wall_time()?, &mut new_rng()?)?)
 }
 
 fn new_controller(cluster_id: &str, config: ControllerConfig) -> Result<RaftController<Caller>> {

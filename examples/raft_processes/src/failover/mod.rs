@@ -4,4 +4,5 @@
 pub mod broker;
 pub mod cluster;
 pub mod controller;
+mod data_directory;
 pub mod databases;

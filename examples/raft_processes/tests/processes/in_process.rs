@@ -29,7 +29,7 @@ async fn the_largest_batch_replicates() -> Result<()> {
     let mut observer = start(&processes, 2, false).await?;
 
     // As a list of numbers, each of these bytes would take two.
-    leader.run_outputs(|_| {})?;
+    leader.run_raft(|_| {})?;
     let now = leader.now();
     let raft = leader.stored.raft_mut();
     let payload = Bytes::from(vec![0xff; MAX_BATCH_BYTES]);
@@ -39,11 +39,11 @@ async fn the_largest_batch_replicates() -> Result<()> {
     let deadline = observer.now() + Duration::from_secs(60);
     while observer.stored.raft().high_watermark() < Some(batch.end) {
         assert!(observer.now() < deadline, "the batch does not arrive");
-        leader.run_outputs(|_| {})?;
-        observer.run_outputs(|_| {})?;
+        leader.run_raft(|_| {})?;
+        observer.run_raft(|_| {})?;
         tokio::select! {
-            requests = leader.wait(None) => requests?,
-            requests = observer.wait(None) => requests?,
+            result = leader.wait(None) => result?,
+            result = observer.wait(None) => result?,
         };
     }
 

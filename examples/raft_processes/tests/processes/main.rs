@@ -3,9 +3,11 @@
 
 mod in_process;
 mod mistakes;
+mod recovery;
 
 use std::fs;
-use std::process::Command;
+use std::process::{Command, ExitStatus};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -18,6 +20,7 @@ use raft_processes::failover::cluster::{BROKERS, Cluster};
 use raft_processes::failover::databases::DatabaseRequest;
 use raft_processes::processes::{VOTERS, retry};
 use raft_processes::storage::RedbStorage;
+use tokio::time::Instant;
 
 const FAILOVER: &str = env!("CARGO_BIN_EXE_failover");
 
@@ -87,13 +90,27 @@ impl Test {
         Ok(())
     }
 
+    async fn wait_for_exit(&mut self, id: i32) -> Result<ExitStatus> {
+        let process = &mut self.cluster.processes.running.get_mut(&id).unwrap().0;
+        retry(async || process.try_wait()?.context("the node still runs")).await
+    }
+
     /// Waits until a node ends by itself with an error, and returns its log.
     async fn wait_for_failure(&mut self, id: i32) -> Result<String> {
-        let processes = &mut self.cluster.processes;
-        let process = &mut processes.running.get_mut(&id).unwrap().0;
-        let status = retry(async || process.try_wait()?.context("the node still runs")).await?;
-        assert!(!status.success());
-        processes.log(id)
+        assert!(!self.wait_for_exit(id).await?.success());
+        self.cluster.processes.log(id)
+    }
+
+    /// Stops nodes with SIGTERM, which must take them only a few seconds.
+    async fn stop(&mut self, ids: &[i32]) -> Result<()> {
+        let began = Instant::now();
+        ids.iter().for_each(|id| self.signal(*id, "TERM"));
+        for &id in ids {
+            let status = self.wait_for_exit(id).await?;
+            ensure!(status.success(), "node {id}: {status}\n{}", self.cluster.processes.log(id)?);
+        }
+        ensure!(began.elapsed() < Duration::from_secs(10), "the nodes stop too slowly");
+        Ok(())
     }
 
     fn signal(&self, id: i32, signal: &str) {
@@ -117,6 +134,35 @@ async fn killed_nodes_lose_nothing_and_publish_no_old_image() -> Result<()> {
     assert!(first.contains(r#""db-0": (Some(13)"#), "{first}");
 
     test.kill_and_restart_all().await
+}
+
+#[tokio::test]
+async fn sigterm_hands_over_the_leaderships_and_proves_a_clean_stop_once() -> Result<()> {
+    let mut test = Test::start().await?;
+    let leader = test.create(1).await?;
+    let epoch = test.cluster.processes.describe_quorum(leader).await?.leadership.epoch;
+
+    // After a crash, the others would begin an election only after a timeout.
+    test.stop(&[leader]).await?;
+    let mut epochs = Vec::new();
+    for id in VOTERS.into_iter().filter(|id| *id != leader) {
+        epochs.push(test.cluster.processes.describe_quorum(id).await?.leadership.epoch);
+    }
+    assert!(epochs.iter().any(|later| *later > epoch), "{epochs:?} after {epoch}");
+
+    test.create(1).await?;
+    test.stop(&[11]).await?;
+    let log = test.cluster.processes.log(11)?;
+    let routes = log.lines().rfind(|line| line.contains("routes:")).unwrap();
+    assert!(!routes.contains("Some(11)"), "{routes}");
+
+    // The second start follows a crash.
+    for is_clean in [true, false] {
+        test.cluster.start_nodes([11])?;
+        test.cluster.processes.wait_for_line(11, "Fenced(false)").await?;
+        assert_eq!(test.cluster.processes.log(11)?.contains("has stopped cleanly"), is_clean);
+    }
+    Ok(())
 }
 
 #[tokio::test]

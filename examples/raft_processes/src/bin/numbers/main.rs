@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use clap::{Parser, Subcommand};
 use raft_processes::encoding::{decode, encode};
 use raft_processes::processes::{Processes, VOTERS, retry};
-use raft_processes::raft_node::{self, FormatArgs, RunArgs};
+use raft_processes::raft_node::{self, FormatArgs, RecoverArgs, RunArgs};
 
 use crate::node::Request;
 
@@ -25,6 +25,8 @@ struct Args {
 enum Command {
     /// Prepare the empty directory of a node, and print the id of its cluster.
     Format(FormatArgs),
+    /// Start a new cluster from the survivors of one that has lost its majority, and print its id.
+    Recover(RecoverArgs),
     /// Run a node, which becomes a voter by itself.
     Run(RunArgs),
 }
@@ -36,6 +38,10 @@ async fn main() -> Result<()> {
     match Args::parse().command {
         Some(Command::Format(args)) => {
             println!("{}", raft_node::format(&args)?);
+            Ok(())
+        }
+        Some(Command::Recover(args)) => {
+            println!("{}", node::recover(&args)?);
             Ok(())
         }
         Some(Command::Run(node)) => node::run(&node).await,
@@ -75,6 +81,16 @@ async fn demonstrate() -> Result<()> {
         wait_for_numbers(&processes, id, 0..115).await?;
     }
     println!("all nodes are killed and restarted, and each has all 115 numbers");
+
+    processes.running.clear();
+    processes.recover(&[second])?;
+    VOTERS.into_iter().skip(1).try_for_each(|id| processes.format(id))?;
+    VOTERS.into_iter().try_for_each(|id| processes.start(id, "run"))?;
+    insert_all(&processes, 115..120).await?;
+    for id in VOTERS {
+        wait_for_numbers(&processes, id, 0..120).await?;
+    }
+    println!("only the disk of node {second} is left, and a new cluster has continued from it");
     Ok(())
 }
 
