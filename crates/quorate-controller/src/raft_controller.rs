@@ -408,6 +408,11 @@ impl<T> RaftController<T> {
             self.snapshot_trigger.on_snapshot_started(now);
             self.next_snapshot_end = Some(self.engine().last_applied().0);
         }
+
+        // A deposed leader loses its uncommitted records, and its log may not reach their end again
+        // for hours.
+        let applied_end = self.engine().last_applied().0;
+        self.next_snapshot_end = self.next_snapshot_end.map(|end| end.min(applied_end));
         let Some(due_end) = self.next_snapshot_end else { return Ok(()) };
 
         // The format of a snapshot depends on the metadata version, which a new cluster lacks.
@@ -443,8 +448,8 @@ impl<T> RaftController<T> {
         self.is_registering = leader.is_some();
         let Some(leader) = leader else { return };
 
-        // A success does not reset the backoff. In a static quorum, two processes with one id would
-        // otherwise replace each other's registration as fast as the log commits.
+        // A success does not reset the backoff. Two observers with one id would otherwise replace
+        // each other's registration as fast as the log commits.
         if raft.epoch() > self.registration_epoch {
             self.registration_epoch = raft.epoch();
             self.registration_backoff.reset();

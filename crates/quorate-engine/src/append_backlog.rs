@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use quorate_types::Offset;
 
-/// The appends of one leadership that are not both committed and durable.
+/// The appends of one leadership that wait for their commit, or for this node's disk.
 #[derive(Debug, Default)]
 pub struct AppendBacklog {
     /// The end and the size of each append, oldest first.

@@ -72,6 +72,12 @@ fn the_backlog_stays_near_16_mib_and_no_live_broker_is_fenced() {
         let image = cluster.nodes[&active].controller.image();
         let fenced = BROKERS.into_iter().find(|id| image.broker(NodeId(*id)).unwrap().fenced);
         assert_eq!(fenced, None, "after {step} steps");
+
+        // The extension of all sessions after a stall could hide heartbeats that do not count.
+        let soft = cluster.nodes[&active].controller.engine().soft_state().unwrap();
+        let session = soft.managers.sessions.get(NodeId(BROKERS.start)).unwrap();
+        let silence = cluster.now.since(session.last_heartbeat.unwrap());
+        assert!(step < 100 || silence < Duration::from_secs(2), "{silence:?} after {step} steps");
     }
 
     assert!(uncommitted_bytes(&cluster, active) > 15 << 20, "the backlog is not full");

@@ -175,6 +175,22 @@ fn an_idle_cluster_writes_a_snapshot_by_age() {
 }
 
 #[test]
+fn a_deposed_leader_writes_the_snapshot_that_its_lost_records_have_made_due() {
+    let mut cluster = Cluster::format(1);
+    cluster.limits.max_bytes_between_snapshots = 30_000;
+    let deposed = start(&mut cluster);
+
+    cluster.isolated.insert(deposed);
+    (1..1_000).for_each(|key| cluster.submit(deposed, key, put_request(key, "lost")));
+    run_for(&mut cluster, 8).unwrap();
+    cluster.isolated.clear();
+    run_for(&mut cluster, 8).unwrap();
+
+    assert_ne!(cluster.active(), Some(deposed));
+    assert!(cluster.nodes[&deposed].raft.snapshot_end() > Offset::ZERO);
+}
+
+#[test]
 fn a_broker_must_support_the_kraft_version_of_the_quorum() {
     let mut cluster = Cluster::format(1);
     let active = start(&mut cluster);
