@@ -15,7 +15,8 @@ const MAX_NAMED_NODES: usize = 20;
 ///
 /// The registration of a removed controller stays in the metadata, and would block every later
 /// upgrade. Leaving it out is safe, because the quorum does not depend on an observer, and an
-/// observer stops at a level that it does not support.
+/// observer stops at a level that it does not support. An observer that is about to become a voter
+/// stops too, as does any controller that joins later with an old version.
 pub fn nodes_in_service<'a>(
     image: &'a MetadataImage,
     voters: &[NodeId],

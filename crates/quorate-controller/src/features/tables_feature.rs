@@ -53,7 +53,7 @@ pub(crate) enum TablesDisabled {
     /// The nodes of a new cluster run versions of the user's program that share no level.
     #[error("the cluster has no first program level: {0}")]
     NoCommonProgramLevel(FeatureSupportError),
-    /// All registered nodes support tables.
+    /// The registered voters and brokers support tables.
     #[error(
         "the feature {} is not finalized yet; that happens as soon as every voter has registered, \
          so start those that have never run",

@@ -54,7 +54,7 @@ fn note(
     };
     (highest > level).then(|| {
         format!(
-            "All registered nodes support level {highest} of {subject}, and the cluster is at level {level}. A \
+            "All nodes in service support level {highest} of {subject}, and the cluster is at level {level}. A \
              rollback is possible until you run `quorate features finalize {highest}{option}`."
         )
     })
