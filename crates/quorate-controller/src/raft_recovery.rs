@@ -13,7 +13,7 @@ use quorate_raft::{
     CommittedData, Config, RaftPayload, RaftStorage, RaftStorageError, StorageIdentity, StoredRaft,
     SurvivingLog, Survivors, SurvivorsError,
 };
-use quorate_types::{NodeId, RecoveryPoint, Rng, WallTime};
+use quorate_types::{NodeId, Offset, RecoveryPoint, Rng, WallTime};
 
 type Cause = Box<dyn Error + Send + Sync>;
 
@@ -25,8 +25,8 @@ pub struct RecoveryReport {
     pub identity: StorageIdentity,
     /// The source whose metadata was recovered.
     pub source: SurvivingLog,
-    /// The registered brokers whose storages were not among the sources. Each may have newer
-    /// metadata.
+    /// The registered brokers whose storages were empty, or not among the sources. Each may have
+    /// had newer metadata.
     pub missing_brokers: Vec<NodeId>,
     /// The delay of the repair of replicas, if the recovery has switched the repair off.
     pub repair_delay: Option<Duration>,
@@ -67,8 +67,8 @@ pub enum RecoveryError {
 ///    replaced disk without data.
 ///
 /// Offsets, epochs and producer ids continue far beyond those of the source. Shards lose their
-/// owners, and the repair of replicas is switched off. A broker does not delete a replica that the
-/// recovered metadata lacks, but removes it as `Unknown`.
+/// owners, and the repair of replicas is switched off if the source had it on. A broker does not
+/// delete a replica that the recovered metadata lacks, but removes it as `Unknown`.
 ///
 /// **The changes that only the lost nodes had are gone.** If a replica left an ISR in such a
 /// change, it can be elected again, which loses the data that was acknowledged without it.
@@ -94,7 +94,9 @@ pub fn recover_cluster(
     let identity = StoredRaft::recover(target, config, &survivors, &snapshot, rng)
         .map_err(RecoveryError::Target)?;
 
-    let has_source = |id| survivors.logs().iter().any(|log| log.identity.node_id == id);
+    // A storage without records has replaced the one that matters.
+    let logs = survivors.logs().iter().filter(|log| log.end.offset > Offset::ZERO);
+    let has_source = |id| logs.clone().any(|log| log.identity.node_id == id);
     let brokers = image.brokers().map(|broker| broker.id);
     Ok(RecoveryReport {
         identity,
@@ -147,7 +149,7 @@ impl fmt::Display for RecoveryReport {
             write!(
                 f,
                 "\nThe storage of broker {id} is missing, and may be newer. If it still exists, \
-                 recover again with it before you start any node."
+                 start no node, and recover again with that storage too, into another empty storage."
             )?;
         }
         if let Some(delay) = self.repair_delay {

@@ -12,7 +12,8 @@ use crate::{
 /// The cluster metadata at one offset of the metadata log.
 ///
 /// A clone copies a few pointers, and clones share everything that neither has changed. Only
-/// records change an image, through [`MetadataStateMachine`](crate::MetadataStateMachine).
+/// records change an image, through [`MetadataStateMachine`](crate::MetadataStateMachine). An
+/// image also keeps the [last recovery](Self::last_recovery) of the snapshot that it began with.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MetadataImage {
     pub(crate) features: Features,

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io, iter};
 
@@ -80,9 +80,9 @@ pub struct RecoverArgs {
 }
 
 impl RecoverArgs {
-    /// Opens the sources. redb refuses the file of a node that is running.
+    /// Opens the sources, without changing their files.
     pub fn open_sources(&self) -> Result<Vec<RedbStorage>> {
-        self.from.iter().map(|file| open_storage(file)).collect()
+        self.from.iter().map(|file| RedbStorage::open_copy(file)).collect()
     }
 }
 
@@ -121,15 +121,6 @@ pub fn create_storage(args: &NodeArgs) -> Result<RedbStorage> {
     fs::create_dir_all(&args.directory)
         .with_context(|| format!("cannot create {}", args.directory.display()))?;
     RedbStorage::open(&args.directory.join(STORAGE_FILE))
-}
-
-/// Opens a storage, but creates no file, for example in the mount point of a missing disk.
-fn open_storage(file: &Path) -> Result<RedbStorage> {
-    let cannot_open = || format!("cannot open {}", file.display());
-    if !file.try_exists().with_context(cannot_open)? {
-        return Err(RaftStorageError::NotFormatted).with_context(cannot_open);
-    }
-    RedbStorage::open(file)
 }
 
 /// The settings of Raft.
@@ -202,10 +193,16 @@ impl RaftNode {
         config.is_controller = is_controller;
 
         let file = args.node.directory.join(STORAGE_FILE);
-        let storage = open_storage(&file)?;
+        let cannot_start = || format!("cannot start from {}", file.display());
+
+        // Opening would create the file, for example in the mount point of a missing disk.
+        if !file.try_exists().with_context(cannot_start)? {
+            return Err(RaftStorageError::NotFormatted).with_context(cannot_start);
+        }
+        let storage = RedbStorage::open(&file)?;
         let stored =
             StoredRaft::open(storage, &args.cluster_id, config, new_rng()?, MonoTime::ZERO)
-                .with_context(|| format!("cannot start from {}", file.display()))?;
+                .with_context(cannot_start)?;
 
         let address = args.node.address;
         let listener = TcpListener::bind(address).await;

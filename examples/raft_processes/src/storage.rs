@@ -1,13 +1,15 @@
 //! Raft's durable state in redb. A transaction collects the changes, and `sync` commits it.
 
 use std::fs::File;
+use std::io::Read;
 use std::path::{self, Path};
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use quorate_raft::{RaftBatch, RaftStorage};
 use quorate_types::Offset;
-use redb::{Database, ReadableTable, TableDefinition, WriteTransaction};
+use redb::backends::InMemoryBackend;
+use redb::{Database, ReadableTable, StorageBackend, TableDefinition, WriteTransaction};
 
 use crate::encoding::{decode, encode};
 
@@ -34,6 +36,24 @@ impl RedbStorage {
             File::open(directory)?.sync_all()?;
         }
         Ok(RedbStorage { transaction: Some(database.begin_write()?), database })
+    }
+
+    /// Opens a copy of the database in memory. redb would write to the file itself, also to repair
+    /// it after a crash, and a surviving disk may be read-only.
+    pub fn open_copy(file: &Path) -> Result<RedbStorage> {
+        let open = || -> Result<RedbStorage> {
+            let mut source = File::open(file)?;
+            source.try_lock_shared().context("its node is still running")?;
+            let mut bytes = Vec::new();
+            source.read_to_end(&mut bytes)?;
+
+            let copy = InMemoryBackend::new();
+            copy.set_len(bytes.len() as u64)?;
+            copy.write(0, &bytes)?;
+            let database = Database::builder().create_with_backend(copy)?;
+            Ok(RedbStorage { transaction: Some(database.begin_write()?), database })
+        };
+        open().with_context(|| format!("cannot read {}", file.display()))
     }
 
     fn get(&self, key: &str) -> Result<Option<Vec<u8>>> {

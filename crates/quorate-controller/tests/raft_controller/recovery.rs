@@ -65,12 +65,18 @@ fn the_report_names_missing_brokers_and_the_repair_stays_off() {
     let mut cluster = Cluster::format(1);
     cluster.config.replace_after = Some(Duration::from_secs(30));
     let active = start(&mut cluster);
-    (11..=12).for_each(|id| add_broker(&mut cluster, active, id));
+    (11..=13).for_each(|id| add_broker(&mut cluster, active, id));
 
-    let mut observer = Disk::default();
-    StoredRaft::join(&mut observer, &cluster.id, NodeId(11), &mut cluster.rng).unwrap();
-    let report = cluster.recover(&mut [observer, disk(&cluster, active)]).unwrap();
-    assert_eq!(report.missing_brokers, [NodeId(12)]);
+    // Broker 11 has a record, the storage of broker 12 is lost, and that of broker 13 is new.
+    let mut sources = [Disk::default(), Disk::default(), disk(&cluster, active)];
+    for (id, source) in [11, 13].into_iter().zip(&mut sources) {
+        StoredRaft::join(source, &cluster.id, NodeId(id), &mut cluster.rng).unwrap();
+    }
+    let first = sources[2].read_batch(Offset::ZERO).unwrap().unwrap();
+    sources[0].append(&[first]).unwrap();
+
+    let report = cluster.recover(&mut sources).unwrap();
+    assert_eq!(report.missing_brokers, [NodeId(12), NodeId(13)]);
 
     let text = report.to_string();
     for part in [

@@ -64,7 +64,7 @@ pub struct RecoveryPlan {
     pub replaced_points: Vec<RecoveryPoint>,
     /// This recovery.
     pub point: RecoveryPoint,
-    /// The margins over the chosen source.
+    /// The margins over the chosen source, which follow from the `point`.
     pub margins: RecoveryMargins,
     /// The time of this recovery.
     pub time: WallTime,

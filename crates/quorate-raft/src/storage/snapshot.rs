@@ -21,7 +21,7 @@ const CHECKSUM_BYTES: usize = size_of::<u64>();
 pub(super) struct Snapshot {
     pub id: OffsetAndEpoch,
     pub version: KRaftVersion,
-    /// Empty in a static quorum, whose voters come from the configuration.
+    /// Empty on a node that has joined, until it has learned the voters from the leader.
     pub voters: VoterSet,
     pub bytes: Vec<u8>,
     data_start: usize,

@@ -124,7 +124,8 @@ impl<S: RaftStorage> StoredRaft<S> {
         config: &Config,
         rng: &mut Rng,
     ) -> Result<StorageIdentity, RaftStorageError> {
-        create_cluster(storage, config, OffsetAndEpoch::default(), &[], rng)
+        let cluster_id = rng.uuid().to_string();
+        create_cluster(storage, cluster_id, config, OffsetAndEpoch::default(), &[], rng)
     }
 
     /// Formats an empty storage for a node of the cluster `cluster_id`: a further voter, an
@@ -164,7 +165,12 @@ impl<S: RaftStorage> StoredRaft<S> {
         state: &[u8],
         rng: &mut Rng,
     ) -> Result<StorageIdentity, RaftStorageError> {
-        create_cluster(storage, config, survivors.start(), state, rng)
+        // A generator with a fixed seed would draw the old id again, and admit the old nodes.
+        let mut cluster_id = rng.uuid().to_string();
+        if cluster_id == survivors.newest().identity.cluster_id {
+            cluster_id = rng.uuid().to_string();
+        }
+        create_cluster(storage, cluster_id, config, survivors.start(), state, rng)
     }
 
     /// Formats an empty storage as one of several `voters` of a new cluster, so that a test need
@@ -593,13 +599,14 @@ type SizedBatch<P> = (u64, RaftBatch<P>);
 /// Formats the only voter of a new cluster, whose log begins with the state `data` at `start`.
 fn create_cluster<S: RaftStorage>(
     storage: &mut S,
+    cluster_id: String,
     config: &Config,
     start: OffsetAndEpoch,
     data: &[u8],
     rng: &mut Rng,
 ) -> Result<StorageIdentity, RaftStorageError> {
     check_can_vote(config)?;
-    let identity = StorageIdentity::draw(rng.uuid().to_string(), config.local.id, rng);
+    let identity = StorageIdentity::draw(cluster_id, config.local.id, rng);
 
     let voters = VoterSet::from_iter([identity.to_voter(config)]);
     format(storage, &identity, &Snapshot::new(start, KRaftVersion::DYNAMIC, &voters, data))?;

@@ -77,8 +77,8 @@ pub enum SurvivorsError {
     },
     /// Two sources belong to different clusters, whose logs cannot be compared.
     #[error(
-        "the sources belong to different clusters: {} and {}. If an earlier recovery has run, pass \
-         only the storages of its cluster",
+        "the sources belong to different clusters: {} and {}. If one stems from an earlier recovery \
+         whose nodes have run, pass only the storages of that cluster; otherwise leave it out",
         .0[0], .0[1]
     )]
     DifferentClusters(Box<[StorageIdentity; 2]>),
@@ -140,8 +140,8 @@ impl<'a, S: RaftStorage> Survivors<'a, S> {
     }
 
     /// The offset and the epoch at which the new cluster's log begins. They are far beyond those of
-    /// all sources, so that neither is used again although the lost nodes were ahead. If your state
-    /// has counters that others remember, raise them by a margin too.
+    /// all sources, and so beyond those that the lost nodes can have reached. If your state has
+    /// counters that others remember, raise them by a margin too.
     pub fn start(&self) -> OffsetAndEpoch {
         self.start
     }

@@ -1,9 +1,10 @@
 //! `StoredRaft` opens only a complete storage that was formatted for its node.
 
 use quorate_raft::{
-    Config, MemoryRaftStorage, RaftStorage, RaftStorageError, Role, StorageIdentity, StoredRaft,
+    CommittedData, Config, MemoryRaftStorage, RaftStorage, RaftStorageError, Role, StorageIdentity,
+    StoredRaft, Survivors,
 };
-use quorate_types::{MonoTime, NodeId, OffsetAndEpoch, ReplicaKey, Rng};
+use quorate_types::{MonoTime, NodeId, Offset, OffsetAndEpoch, ReplicaKey, Rng, WallTime};
 
 use crate::stored_raft::{
     CLUSTER_ID, Disk, ELECTION, LOG, SNAPSHOT, config, identity, single_voter,
@@ -232,4 +233,20 @@ fn an_interrupted_formatting_is_complete_or_can_be_repeated_without_a_trace() {
             }
         }
     }
+}
+
+#[test]
+fn a_recovery_draws_a_new_cluster_id_even_with_the_old_seed() {
+    let mut sources = [Disk::default()];
+    let old = StoredRaft::create(&mut sources[0], &config(0), &mut Rng::new(1)).unwrap();
+    run_alone(&sources[0], &old);
+
+    let survivors = Survivors::read(&mut sources, WallTime(0)).unwrap();
+    let mut disk = Disk::default();
+    let new = StoredRaft::recover(&mut disk, &config(0), &survivors, b"state", &mut Rng::new(1));
+    let new = new.unwrap();
+    assert_ne!(new.cluster_id, old.cluster_id);
+
+    let state = CommittedData::Snapshot { id: survivors.start(), data: b"state" };
+    assert_eq!(run_alone(&disk, &new).read_committed(Offset::ZERO).unwrap(), Some(state));
 }

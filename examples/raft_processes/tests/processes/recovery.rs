@@ -33,9 +33,13 @@ async fn lose_majority() -> Result<Test> {
 /// logs of the controllers.
 async fn recover(test: &mut Test) -> Result<String> {
     let processes = &mut test.cluster.processes;
+    let killed = fs::read(processes.directory(3).join("raft.redb"))?;
     processes.recover(&[3, 11, 12, 13])?;
+    ensure!(fs::read(processes.directory(3).join("old.redb"))? == killed, "a source has changed");
+
     let report = processes.log(1)?;
-    ensure!(report.contains("the metadata of node 1") && !report.contains("missing"), report);
+    let is_source = |id| report.contains(&format!("the metadata of node {id}/"));
+    ensure!(BROKERS.into_iter().any(is_source) && !report.contains("missing"), report);
 
     for id in VOTERS.into_iter().skip(1).chain(BROKERS) {
         processes.format(id)?;
@@ -104,7 +108,7 @@ async fn the_storage_of_a_running_node_and_a_missing_file_are_refused() -> Resul
     processes.start(1, "controller")?;
     processes.wait_for_line(1, "active in epoch").await?;
 
-    for (source, reason) in [(1, "already open"), (2, "not formatted")] {
+    for (source, reason) in [(1, "still running"), (2, "No such file")] {
         let mut command = Command::new(FAILOVER);
         command.args(["recover", "--id=3", "--address", &processes.address(3), "--directory"]);
         command.arg(processes.directory(3));
