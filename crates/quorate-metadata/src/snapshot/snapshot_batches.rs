@@ -59,7 +59,8 @@ impl SnapshotBatches {
         epoch: Epoch,
         at: WallTime,
     ) -> Result<SnapshotBatches, SnapshotWriteError> {
-        // A broker that did not learn of a recovery would delete the replicas of lost reassignments.
+        // A broker that did not learn of a recovery would delete the replicas of lost
+        // reassignments.
         let mut header = header.clone();
         if header.recoveries.is_empty() {
             header.recoveries.extend(image.last_recovery().cloned());

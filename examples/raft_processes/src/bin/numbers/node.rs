@@ -70,8 +70,8 @@ pub async fn run(args: &RunArgs) -> Result<()> {
     }
 }
 
-/// Formats the first voter of a new cluster with the numbers of the newest survivor, and returns the
-/// id of that cluster.
+/// Formats the first voter of a new cluster with the numbers of the newest survivor, and returns
+/// the id of that cluster.
 pub fn recover(args: &RecoverArgs) -> Result<String> {
     let mut sources = args.open_sources()?;
     let mut survivors = Survivors::read(&mut sources, wall_time()?)?;
