@@ -130,6 +130,7 @@ async fn concurrent_requests_share_their_syncs() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[allow(clippy::disallowed_methods, reason = "each controller blocks a thread of its own")]
 #[ignore = "slow, so CI runs it"]
 async fn slow_three_controllers_commit_although_a_sync_takes_700_ms() -> Result<()> {
     SlowDisk::install();
