@@ -61,13 +61,17 @@ impl From<TableError> for ApiError {
     }
 }
 
-/// Why the handling of an item, such as one topic of a request, ended.
-#[derive(Debug)]
+/// Why the handling of an item has ended. An item is one topic of a request, for example, or a
+/// command of a [`ControllerExtension`](crate::extension::ControllerExtension).
+#[derive(Debug, thiserror::Error)]
 pub enum ItemError {
     /// The item is rejected. The other items continue.
-    Api(ApiError),
-    /// The whole proposal ends here, because it failed or continues in a later step.
-    Aborted(EarlyReturn),
+    #[error(transparent)]
+    Api(#[from] ApiError),
+    /// The whole proposal ends here, because it failed or continues in a later step. Pass this
+    /// error on with `?`. The engine knows the reason, and reports it.
+    #[error(transparent)]
+    Aborted(#[from] EarlyReturn),
 }
 
 impl ItemError {
@@ -75,7 +79,9 @@ impl ItemError {
     ///
     /// # Errors
     /// The [`EarlyReturn`], which the caller passes on with `?`.
-    pub fn separate<T>(result: Result<T, ItemError>) -> Result<Result<T, ApiError>, EarlyReturn> {
+    pub(crate) fn separate<T>(
+        result: Result<T, ItemError>,
+    ) -> Result<Result<T, ApiError>, EarlyReturn> {
         match result {
             Ok(value) => Ok(Ok(value)),
             Err(ItemError::Api(error)) => Ok(Err(error)),
@@ -84,21 +90,9 @@ impl ItemError {
     }
 }
 
-impl From<ApiError> for ItemError {
-    fn from(error: ApiError) -> ItemError {
-        ItemError::Api(error)
-    }
-}
-
 impl From<ErrorCode> for ItemError {
     fn from(code: ErrorCode) -> ItemError {
         ItemError::Api(code.into())
-    }
-}
-
-impl From<EarlyReturn> for ItemError {
-    fn from(halt: EarlyReturn) -> ItemError {
-        ItemError::Aborted(halt)
     }
 }
 

@@ -71,9 +71,9 @@
 //!
 //! | Manager | Owns |
 //! |---|---|
-//! | [`cluster::ClusterControlManager`] | registrations, broker epochs, fencing, controlled shutdown |
-//! | [`heartbeat::BrokerHeartbeatManager`] | sessions and their expiry; the state that each broker should have |
-//! | [`replication::ReplicationControlManager`] | topics, leaders, in-sync replicas (ISR), moves of replicas, the disk of each replica |
+//! | [`cluster`] | registrations, broker epochs, fencing, controlled shutdown |
+//! | [`heartbeat`] | sessions and their expiry; the state that each broker should have |
+//! | [`replication`] | topics, leaders, in-sync replicas (ISR), moves of replicas, the disk of each replica |
 //!
 //! The replication manager also tracks *eligible leader replicas* (ELR). They have left the ISR,
 //! but still have all committed data.
@@ -85,25 +85,8 @@
 //!
 //! # A controller with its own record types
 //!
-//! If your state does not fit into tables, build a controller from these three managers. It
-//! implements the engine's [`CommandHandler`](quorate_engine::CommandHandler), and
-//! [`ControllerContext`], whose documentation lists the requirements. The feature `conformance`
-//! adds a test suite for those requirements, and `tests/own_records` in this crate is a complete
-//! example. Such a controller is itself responsible for authorization, quotas, plugins that approve
-//! topics and configurations, upgrades and the validation of configurations.
-//!
-//! The engine runs *commands*, which handle requests, and periodic *tasks*. Work that grows with
-//! the size of the cluster runs in steps: a command saves its progress and pauses
-//! ([`Proposal::pause`](quorate_engine::Proposal::pause)). The engine stores only one progress
-//! value per command, so a command can call at most one method that may pause. The managers
-//! therefore have two kinds of methods:
-//!
-//! - A method named `handle_…` is a **whole command**, and a method named `run_…` is a **whole
-//!   task**. Such a method may pause, and may allow its records to be split into several batches.
-//!   Call only one such method per command, and do not push other records in that command.
-//! - All other methods are **building blocks**, which never pause and never allow a split. For
-//!   example, [`create_topic`](replication::ReplicationControlManager::create_topic) and a record
-//!   of your own in the same command are committed atomically.
+//! If your state does not fit into tables, add your own records and commands to just these three
+//! managers, with the module [`extension`].
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -112,11 +95,10 @@ mod balancer;
 mod client_quotas;
 pub mod cluster;
 mod configuration;
-#[cfg(feature = "conformance")]
-pub mod conformance;
 mod context;
 mod delegation_tokens;
 mod error;
+pub mod extension;
 mod features;
 pub mod heartbeat;
 pub mod manager;
@@ -139,7 +121,8 @@ pub use balancer::{
     BalancerEvent, BalancerState, BalancerStatus, RepairStatus, WaitReason, WaitingPartitions,
 };
 pub use configuration::{LogLevel, Loggers, NodeSetting, TopicConfigKeys};
-pub use context::{ControllerContext, TopicRules, check_broker_epoch};
+pub use context::check_broker_epoch;
+pub(crate) use context::{ControllerContext, TopicRules};
 pub(crate) use error::error_code_and_message;
 pub use error::{ApiError, ItemError};
 pub use features::feature_upgrade;

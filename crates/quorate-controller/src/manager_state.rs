@@ -3,7 +3,7 @@
 use quorate_metadata::MetadataImage;
 use quorate_metadata::shards::WorkerInfo;
 use quorate_protocol::extensions::{Extension, WorkerRegistration};
-use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
+use quorate_protocol::messages::{BrokerHeartbeatRequest, Request, Response};
 use quorate_protocol::records::{MetadataRecord, VersionedRecord};
 use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
 
@@ -16,6 +16,9 @@ use crate::shards::{ReportedLoads, ShardLeaderState, WorkerRank, is_revocation};
 
 /// The state of the managers that only the active controller has. The state is lost when the
 /// controller steps down.
+///
+/// A driver can report a crashed broker to the [`sessions`](Self::sessions), and read the
+/// [`rejections`](Self::rejections).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ManagerState {
@@ -36,7 +39,11 @@ pub struct ManagerState {
 
 impl ManagerState {
     /// The state of a controller that becomes active at `now`.
-    pub fn new(image: &MetadataImage, config: BrokerSessionConfig, now: MonoTime) -> ManagerState {
+    pub(crate) fn new(
+        image: &MetadataImage,
+        config: BrokerSessionConfig,
+        now: MonoTime,
+    ) -> ManagerState {
         ManagerState {
             sessions: BrokerHeartbeatManager::from_image(image, config, now),
             isr_removals: IsrRemovals::default(),
@@ -73,7 +80,7 @@ impl ManagerState {
     /// Updates the sessions for a record that this controller has appended. Call this for each of
     /// Kafka's records. The managers cannot do so when they push the record, because a proposal can
     /// still be dropped then.
-    pub fn on_record_appended(&mut self, record: &VersionedRecord, now: MonoTime) {
+    pub(crate) fn on_record_appended(&mut self, record: &VersionedRecord, now: MonoTime) {
         self.reported_logs.on_record_appended(&record.data, now);
         self.assignment_senders.on_record_appended(&record.data);
 
@@ -104,15 +111,21 @@ impl ManagerState {
         }
     }
 
-    /// Reports that all records of a heartbeat are appended, and end before `end`. If the heartbeat
+    /// Reports that all records of a request are appended, and end before `end`. If a heartbeat
     /// starts a controlled shutdown, the broker may stop once the other brokers have applied those
     /// records.
-    pub fn on_heartbeat_appended(
+    pub(crate) fn on_request_appended(
         &mut self,
-        request: &BrokerHeartbeatRequest,
-        response: &BrokerHeartbeatResponse,
+        request: &Request,
+        response: &Response,
         end: Offset,
     ) {
+        let (Request::BrokerHeartbeat(request), Response::BrokerHeartbeat(response)) =
+            (request, response)
+        else {
+            return;
+        };
+
         let is_shutting_down =
             request.want_shut_down && !response.is_fenced && !response.should_shut_down;
         if is_shutting_down && response.error_code.is_none() {
@@ -140,7 +153,7 @@ impl ManagerState {
 
     /// Reports a heartbeat that expired in the queue. That heartbeat still extends the session and
     /// reports the applied offset, so an overloaded controller does not fence live brokers.
-    pub fn on_heartbeat_expired(
+    pub(crate) fn on_heartbeat_expired(
         &mut self,
         image: &MetadataImage,
         request: &BrokerHeartbeatRequest,

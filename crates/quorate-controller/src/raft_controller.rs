@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_engine::__private::SnapshotTrigger;
 use quorate_engine::{
-    BackgroundJob, CommandId, Engine, EngineConfig, EngineError, EngineOutput, Priority, RaftEngine,
+    BackgroundJob, CommandId, Engine, EngineConfig, EngineError, EngineOutput, RaftEngine,
 };
 use quorate_metadata::{
     InvalidRecord, MetadataImage, SnapshotLoadError, decode_snapshot, encode_snapshot,
@@ -22,7 +22,6 @@ use quorate_types::{
     WallTime,
 };
 
-use crate::quorum_controller::command::queue_deadline;
 use crate::{
     ControllerCommand, ControllerSoftState, ControllerTask, QuorumController, failure_response,
 };
@@ -348,13 +347,7 @@ impl<T> RaftController<T> {
 
     fn queue(&mut self, mut command: ControllerCommand) -> CommandId {
         command.context.kraft_version = self.kraft_version;
-
-        // No command runs while the backlog is full, but a heartbeat that expires in the queue
-        // still extends its session. Otherwise a heavy load would fence live brokers.
-        let expires_at = match command.priority() {
-            Priority::Heartbeat => queue_deadline(&command, self.engine().controller().config()),
-            _ => command.expires_at(),
-        };
+        let expires_at = command.queue_expiry(self.engine().controller().config());
 
         self.last_command.0 += 1;
         self.engine.submit(self.last_command, command.priority(), command, expires_at);

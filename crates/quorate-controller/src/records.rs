@@ -79,7 +79,7 @@ pub(crate) fn partition_record(
 }
 
 /// Sets a configuration, or deletes it if there is no value. A change of `min.insync.replicas` also
-/// needs [`clear_elr`](crate::replication::ReplicationControlManager::clear_elr).
+/// needs a record that clears the ELRs, in the same batch.
 pub fn config_record(
     resource: &ConfigResource,
     name: &str,

@@ -394,6 +394,11 @@ fn the_guide_to_shards_quotes_its_example() {
 }
 
 #[test]
+fn the_guide_to_extensions_quotes_its_example() {
+    assert_quotes("docs/extension.md", &["examples/own_records.rs".into()]);
+}
+
+#[test]
 fn the_guide_to_controllers_quotes_its_example() {
     let mut files = tree::rust_files(&tree::root().join("examples/composed"));
     files.push("examples/tests/examples/composed.rs".into());

@@ -49,6 +49,7 @@ pub(crate) mod describe_cluster;
 mod fence;
 mod listeners;
 mod program_level;
+mod routing;
 mod worker_heartbeat;
 mod worker_maintenance;
 
@@ -62,7 +63,7 @@ use crate::shards::ShardControlManager;
 /// A rejected request is a response with an error code, and the
 /// [`RejectionLog`](crate::RejectionLog) explains that code. The methods return an error only to
 /// end a step or a failed proposal: pass it on with `?`.
-pub struct ClusterControlManager<'a, C> {
+pub(crate) struct ClusterControlManager<'a, C> {
     replication: ReplicationControlManager<'a, C>,
     shards: ShardControlManager<'a, C>,
     cluster_id: &'a str,

@@ -11,7 +11,7 @@ use crate::ApiError;
 const MAX_CONFIG_VALUE_LENGTH: usize = 32_767;
 
 /// Checks Kafka's limit on the length of a value.
-pub(super) fn check_length(value: &str) -> Result<(), ApiError> {
+pub(crate) fn check_length(value: &str) -> Result<(), ApiError> {
     if value.encode_utf16().count() <= MAX_CONFIG_VALUE_LENGTH {
         return Ok(());
     }
@@ -23,7 +23,7 @@ pub(super) fn check_length(value: &str) -> Result<(), ApiError> {
 
 /// Checks a value of a topic against its definition, if there is one, and against the syntax of the
 /// default placer's keys.
-pub(super) fn check_topic_value(
+pub(crate) fn check_topic_value(
     name: &str,
     key: Option<&ConfigKey>,
     value: &str,

@@ -3,7 +3,7 @@
 mod alter_configs;
 mod client_metrics;
 mod config_change;
-mod config_values;
+pub(crate) mod config_values;
 mod describe_configs;
 mod describe_node_configs;
 mod effective_config;

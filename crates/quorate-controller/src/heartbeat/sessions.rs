@@ -231,9 +231,9 @@ impl BrokerHeartbeatManager {
         }
     }
 
-    /// Records evidence that the broker's process is gone. The next [expiry of
-    /// sessions](crate::cluster::ClusterControlManager::run_session_expiry) fences the broker, so
-    /// pass that task to `make_task_due` of your `Engine` or `RaftEngine`.
+    /// Records evidence that the broker's process is gone. The next run of
+    /// [`FenceStaleBrokers`](crate::ControllerTask::FenceStaleBrokers) fences the broker, so pass
+    /// that task to `make_task_due` of your `Engine` or `RaftEngine`.
     ///
     /// The evidence may be wrong. So a later heartbeat cancels the fencing, and no other process
     /// can take the broker's id until its next heartbeat is overdue. The call has no effect on a

@@ -17,7 +17,7 @@ use crate::{ApiError, QuorumController};
 
 /// Tasks run before requests. Without a minimum interval, the tick would be due again in the same
 /// round, and starve the requests.
-const MIN_TICK_INTERVAL: Duration = Duration::from_millis(10);
+pub(crate) const MIN_TICK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A manager among the plugins.
 #[derive(Clone)]

@@ -89,14 +89,14 @@ use bytes::Bytes;
 use serde_core::Serialize;
 use serde_core::de::DeserializeOwned;
 
-pub(crate) use self::dispatch::{InstalledManager, handle_call, run_tick};
+pub(crate) use self::dispatch::{InstalledManager, MIN_TICK_INTERVAL, handle_call, run_tick};
 #[cfg(feature = "test-util")]
 pub use self::harness::ManagerHarness;
 pub use self::messages::{MAX_PAYLOAD_BYTES, decode_response, encode_request, is_transient};
 pub use self::tx::{MAX_TX_ENTRY_BYTES, TopicSpec, Tx};
 use crate::ApiError;
 
-const DEFAULT_TICK_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const DEFAULT_TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The part of a control plane that is particular to your system; see the [module](self). Pass it
 /// to [`Plugins::with_manager`](crate::Plugins::with_manager).

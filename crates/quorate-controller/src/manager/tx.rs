@@ -33,7 +33,7 @@ pub const MAX_TX_ENTRY_BYTES: usize = 4 << 20;
 
 /// A topic to create.
 #[derive(Debug, Clone, PartialEq)]
-pub struct TopicSpec(CreatableTopic);
+pub struct TopicSpec(pub(crate) CreatableTopic);
 
 impl TopicSpec {
     /// A topic with that many partitions, and that many replicas of each. -1 selects the default.

@@ -144,6 +144,15 @@ impl ControllerCommand {
         let timeout = request_timeout(&self.request).filter(|timeout| !timeout.is_zero())?;
         Some(self.context.received_at + timeout)
     }
+
+    /// Like [`expires_at`](Self::expires_at), but heartbeats expire too. No command runs while the
+    /// backlog is full, and only a heartbeat that expires in the queue then extends its session.
+    pub(crate) fn queue_expiry(&self, config: &ControllerConfig) -> Option<MonoTime> {
+        match self.priority() {
+            Priority::Heartbeat => queue_deadline(self, config),
+            _ => self.expires_at(),
+        }
+    }
 }
 
 /// Until when Kafka lets a request wait in the queue. Besides [`ControllerCommand::expires_at`], a

@@ -7,10 +7,9 @@ use quorate_types::ErrorCode;
 
 use super::error_responses::{error_response, no_authorizer_error};
 use super::{Proposal, topics};
-use crate::replication::list_reassignments;
 use crate::{
-    ApiError, ControllerCommand, QuorumController, RequestContext, acls, client_quotas,
-    configuration, delegation_tokens, features, manager, producer_ids, scram,
+    ApiError, ControllerCommand, QuorumController, acls, client_quotas, configuration,
+    delegation_tokens, features, manager, producer_ids, scram,
 };
 
 pub(super) fn handle_request(
@@ -20,43 +19,11 @@ pub(super) fn handle_request(
     authorizer: &ClientAuthorizer<'_>,
 ) -> Result<Response, EarlyReturn> {
     let context = &command.context;
-    let RequestContext { api_version: version, received_at, kraft_version, .. } = *context;
-    let cluster = controller.cluster();
-    let replication = controller.replication();
+    if let Some(response) = controller.cluster().route(proposal, command, controller.node_id)? {
+        return Ok(response);
+    }
 
     Ok(match &command.request {
-        Request::BrokerHeartbeat(request) => {
-            cluster.handle_heartbeat(proposal, request, received_at)?.into()
-        }
-        Request::BrokerRegistration(request) => {
-            cluster.handle_broker_registration(proposal, request, version, kraft_version)?.into()
-        }
-        Request::UnregisterBroker(request) => {
-            cluster.handle_unregister_broker(proposal, request)?.into()
-        }
-
-        Request::AlterPartition(request) => {
-            replication.handle_alter_partition(proposal, request, version)?.into()
-        }
-        Request::AssignReplicasToDirs(request) => {
-            replication.handle_assign_replicas_to_dirs(proposal, request)?.into()
-        }
-        Request::ElectLeaders(request) => {
-            replication.handle_elect_leaders(proposal, request)?.into()
-        }
-        Request::DescribeOfflinePartitions(request) => {
-            replication.handle_describe_offline_partitions(proposal, request).into()
-        }
-        Request::ElectReplicas(request) => {
-            replication.handle_elect_replicas(proposal, request)?.into()
-        }
-        Request::AlterPartitionReassignments(request) => {
-            replication.handle_alter_partition_reassignments(proposal, request)?.into()
-        }
-        Request::ListPartitionReassignments(request) => {
-            list_reassignments(proposal.state(), request).into()
-        }
-
         Request::CreateTopics(request) => {
             topics::create_topics(controller, proposal, request, command, authorizer)?.into()
         }
@@ -67,16 +34,6 @@ pub(super) fn handle_request(
             topics::create_partitions(controller, proposal, request, command, authorizer)?.into()
         }
 
-        Request::ControllerRegistration(request) => {
-            cluster.handle_controller_registration(proposal, request)?.into()
-        }
-        Request::UnregisterController(request) if request.controller_id == controller.node_id.0 => {
-            let message = "Controller cannot unregister itself while it is active.";
-            reject(proposal, command, &ApiError::new(ErrorCode::InvalidRequest, message))?
-        }
-        Request::UnregisterController(request) => {
-            cluster.handle_unregister_controller(proposal, request)?.into()
-        }
         Request::AllocateProducerIds(request) => {
             producer_ids::allocate_producer_ids(proposal, request)?.into()
         }

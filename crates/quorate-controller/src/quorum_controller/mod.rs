@@ -429,11 +429,7 @@ impl CommandHandler for QuorumController {
         end: Offset,
     ) {
         soft.mutation_quota.commit_quota_tokens();
-        if let Request::BrokerHeartbeat(request) = &command.request
-            && let Response::BrokerHeartbeat(response) = response
-        {
-            soft.managers.on_heartbeat_appended(request, response, end);
-        }
+        soft.managers.on_request_appended(&command.request, response, end);
     }
 
     fn on_command_failed(&self, soft: &mut ControllerSoftState) {

@@ -12,7 +12,8 @@ use crate::{ControllerConfig, QuorumController, balancer, delegation_tokens, fea
 /// The delay before the next run of a sweep that has stopped at its limit.
 const TASK_CONTINUE_DELAY: Duration = Duration::from_millis(10);
 
-/// The periodic tasks of an active [`QuorumController`].
+/// The periodic tasks of an active [`QuorumController`]. An
+/// [`ExtendedController`](crate::extension::ExtendedController) has the first four.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum ControllerTask {
@@ -22,7 +23,7 @@ pub enum ControllerTask {
     ElectPreferredLeaders,
     /// Elects leaders of leaderless partitions, uncleanly if necessary and if the topic allows it.
     ElectMissingLeaders,
-    /// Runs the [tick](crate::manager::Manager::tick) of a user's manager.
+    /// Runs the [tick](crate::manager::Manager::tick) of a user's manager or extension.
     ManagerTick,
     /// Removes expired delegation tokens.
     ExpireDelegationTokens,
@@ -36,19 +37,25 @@ pub enum ControllerTask {
     EnableTables,
 }
 
-/// The periodic tasks, each with the delay of its first run.
-pub(super) fn first_runs(config: &ControllerConfig) -> Vec<(ControllerTask, Duration)> {
+/// The tasks of the cluster and replication managers, each with the delay of its first run.
+pub(crate) fn managers_first_runs(config: &ControllerConfig) -> Vec<(ControllerTask, Duration)> {
     let mut tasks = vec![
         (ControllerTask::FenceStaleBrokers, config.session_config().check_interval()),
         // The first run is at once, because the previous leader may have been interrupted while it
         // fenced a broker.
         (ControllerTask::ElectMissingLeaders, Duration::ZERO),
-        (ControllerTask::Balance, balancer::IDLE_INTERVAL),
     ];
-
     if let Some(interval) = config.leader_imbalance_check_interval {
         tasks.push((ControllerTask::ElectPreferredLeaders, interval));
     }
+    tasks
+}
+
+/// All periodic tasks, each with the delay of its first run.
+pub(super) fn first_runs(config: &ControllerConfig) -> Vec<(ControllerTask, Duration)> {
+    let mut tasks = managers_first_runs(config);
+    tasks.push((ControllerTask::Balance, balancer::IDLE_INTERVAL));
+
     if let Some(manager) = &config.plugins.manager {
         tasks.push((ControllerTask::ManagerTick, manager.tick_interval));
     }

@@ -16,8 +16,8 @@ use quorate_protocol::messages::*;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Rng};
 
 use super::*;
-use crate::conformance::driver::Driver;
-use crate::conformance::{ContextSuite, ManagerRequest};
+use crate::context::tests::driver::Driver;
+use crate::context::tests::{ContextSuite, ManagerRequest};
 use crate::manager::{Manager, TopicSpec, Tx, decode_response, encode_request};
 use crate::{ApiError, ConfigKey, ConfigType, ControllerCommand, Plugins, feature_upgrade};
 
@@ -124,6 +124,26 @@ fn to_command(request: ManagerRequest, received_at: MonoTime) -> Option<Controll
     Some(ControllerCommand::new(request, received_at))
 }
 
+fn to_kafka_command(request: ManagerRequest, received_at: MonoTime) -> Option<ControllerCommand> {
+    let ManagerRequest::SetMinIsr { topic, min_isr } = request else {
+        return to_command(request, received_at);
+    };
+
+    let change = incremental_alter_configs::AlterableConfig {
+        name: "min.insync.replicas".into(),
+        value: Some(min_isr.to_string()),
+        ..Default::default()
+    };
+    let resources = vec![incremental_alter_configs::AlterConfigsResource {
+        resource_type: quorate_metadata::ConfigKind::TOPIC.0,
+        resource_name: topic,
+        configs: vec![change],
+        ..Default::default()
+    }];
+    let request = IncrementalAlterConfigsRequest { resources, ..Default::default() };
+    Some(ControllerCommand::new(request, received_at))
+}
+
 fn composed() -> QuorumController {
     let home = ConfigKey::new("home", ConfigType::String);
     let plugins =
@@ -158,13 +178,20 @@ fn partition(cluster: &Cluster, topic: &str, index: i32) -> Partition {
 
 #[test]
 fn the_controller_gives_the_managers_all_that_they_need() {
-    let controller = || {
-        QuorumController::new(
-            CLUSTER_ID,
-            ControllerConfig::new(Plugins::default().with_manager(Script)),
-        )
-    };
-    ContextSuite::new(CLUSTER_ID, controller, to_command).check().unwrap();
+    // A static minimum ISR must reach the brokers through the log.
+    for min_isr in ["1", "2"] {
+        let mut config = ControllerConfig::new(Plugins::default().with_manager(Script));
+        config.static_configs.insert("min.insync.replicas".into(), min_isr.into());
+
+        let controller = move || QuorumController::new(CLUSTER_ID, config.clone());
+        ContextSuite::new(CLUSTER_ID, controller, to_command).check().unwrap();
+
+        // Without a manager, the minimum changes through Kafka's request.
+        let mut config = ControllerConfig::default();
+        config.static_configs.insert("min.insync.replicas".into(), min_isr.into());
+        let controller = move || QuorumController::new(CLUSTER_ID, config.clone());
+        ContextSuite::new(CLUSTER_ID, controller, to_kafka_command).check().unwrap();
+    }
 }
 
 #[test]

@@ -30,7 +30,7 @@ pub struct MissingLeader {
 
 /// Explains what a partition waits for. Returns `None` if the partition is a shard, has a leader,
 /// or is about to get one. `timeout` is the [timeout of a
-/// recovery](ControllerContext::unclean_recovery_timeout).
+/// recovery](crate::ControllerConfig::unclean_recovery_timeout).
 pub fn explain_missing_leader(
     image: &MetadataImage,
     managers: &ManagerState,

@@ -90,7 +90,7 @@ pub(crate) const MAX_NEW_PARTITIONS: i32 = 10_000;
 ///
 /// An [`EarlyReturn`](quorate_engine::EarlyReturn) ends a step or a failed proposal: pass it on
 /// with `?`. A method that returns an [`ApiError`](crate::ApiError) has pushed no records.
-pub struct ReplicationControlManager<'a, C> {
+pub(crate) struct ReplicationControlManager<'a, C> {
     controller: &'a C,
     default_partitions: i32,
     default_replication_factor: i16,

@@ -1,19 +1,14 @@
-//! Kafka's controller conforms to the engine's suite for controllers, and to that of the managers.
+//! Kafka's controller conforms to the engine's suite for controllers.
 
-use quorate_controller::conformance::{ContextSuite, ManagerRequest};
 use quorate_controller::{ControllerCommand, ControllerConfig, QuorumController, RequestContext};
 use quorate_engine::SingleNode;
 use quorate_engine::conformance::controller::HandlerSuite;
-use quorate_metadata::ConfigKind;
 use quorate_protocol::messages::create_topics::CreatableTopic;
-use quorate_protocol::messages::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
 use quorate_protocol::messages::{
     BrokerHeartbeatRequest, CreateTopicsRequest, DeleteTopicsRequest, Request,
     UnregisterBrokerRequest,
 };
-use quorate_types::{MonoTime, Rng};
+use quorate_types::Rng;
 
 use crate::cluster::{CLUSTER_ID, broker_registration};
 
@@ -57,46 +52,3 @@ quorate_engine::controller_tests!(HandlerSuite::new(
     || QuorumController::new(CLUSTER_ID, ControllerConfig::default()),
     random_command
 ));
-
-fn manager_command(request: ManagerRequest, received_at: MonoTime) -> Option<ControllerCommand> {
-    let request: Request = match request {
-        ManagerRequest::RegisterBroker(request) => request.into(),
-        ManagerRequest::Heartbeat(request) => request.into(),
-        ManagerRequest::AlterPartition(request) => request.into(),
-        ManagerRequest::AssignReplicasToDirs(request) => request.into(),
-        ManagerRequest::CreateTopic(topic) => {
-            CreateTopicsRequest { topics: vec![topic], ..Default::default() }.into()
-        }
-        ManagerRequest::SetMinIsr { topic, min_isr } => {
-            let change = AlterableConfig {
-                name: "min.insync.replicas".into(),
-                value: Some(min_isr.to_string()),
-                ..Default::default()
-            };
-            let resource = AlterConfigsResource {
-                resource_type: ConfigKind::TOPIC.0,
-                resource_name: topic,
-                configs: vec![change],
-                ..Default::default()
-            };
-            IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() }
-                .into()
-        }
-        _ => return None,
-    };
-
-    let version = request.key().versions()?.max;
-    Some(ControllerCommand { context: RequestContext::anonymous(version, received_at), request })
-}
-
-#[test]
-fn the_controller_gives_the_managers_all_that_they_need() {
-    // A static minimum ISR must reach the brokers through the log.
-    for min_isr in ["1", "2"] {
-        let mut config = ControllerConfig::default();
-        config.static_configs.insert("min.insync.replicas".into(), min_isr.into());
-
-        let new_controller = move || QuorumController::new(CLUSTER_ID, config.clone());
-        ContextSuite::new(CLUSTER_ID, new_controller, manager_command).check().unwrap();
-    }
-}

@@ -28,7 +28,7 @@ use super::failures::current_failure;
 use super::health::crash_loop::LossCause;
 use super::health::suspect::Suspicion::{self, *};
 use super::*;
-use crate::conformance::tests::sandbox::{ManagerSandbox, SandboxController};
+use crate::context::tests::sandbox::{ManagerSandbox, SandboxController};
 use crate::records::*;
 
 pub(crate) type Cluster<'a> = Proposal<'a, SandboxController>;

@@ -229,7 +229,7 @@ fn controlled_shutdown<C: ControllerContext>(driver: &mut Driver<C>) -> Result<(
     require(
         !driver.is_fenced(leader),
         "a broker may stop before the others know its successors; `on_command_appended` must call \
-         `ManagerState::on_heartbeat_appended`",
+         `ManagerState::on_request_appended`",
     )?;
 
     for other in BROKERS.into_iter().filter(|id| *id != leader) {

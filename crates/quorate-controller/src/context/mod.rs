@@ -1,5 +1,8 @@
 //! The trait through which the managers see the controller that contains them.
 
+#[cfg(test)]
+pub(crate) mod tests;
+
 use std::time::Duration;
 
 use quorate_config::{MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION, java};
@@ -17,11 +20,8 @@ use crate::replication::DEFAULT_RECOVERY_TIMEOUT;
 /// A controller that contains the managers. Its state contains a [`MetadataImage`], its records
 /// include Kafka's, and its soft state contains a [`ManagerState`].
 ///
-/// Implement this trait only if you need record types of your own. Otherwise use the ready-made
-/// [`QuorumController`](crate::QuorumController).
-///
-/// Your [`CommandHandler`] must do the following. The suite in the module `conformance` checks each
-/// row. A controller without topics can omit the last three.
+/// Users implement the narrower `ControllerExtension` instead. Each of our two controllers must do
+/// the following in its [`CommandHandler`], and `ContextSuite` in the tests checks each row.
 ///
 /// | Place | Requirement | Failure if omitted |
 /// |---|---|---|
@@ -30,20 +30,20 @@ use crate::replication::DEFAULT_RECOVERY_TIMEOUT;
 /// | `new_soft_state` | calls [`ManagerState::new`] with the image | a broker that dies during a failover is never fenced |
 /// | `handle` | calls [`handle_broker_registration`](crate::cluster::ClusterControlManager::handle_broker_registration) and [`handle_heartbeat`](crate::cluster::ClusterControlManager::handle_heartbeat) | no broker starts |
 /// | `on_record_appended` | calls [`ManagerState::on_record_appended`] | a broker stays excluded from elections after it has registered |
-/// | `on_command_appended` | calls [`ManagerState::on_heartbeat_appended`] | a broker stops while others still treat it as a leader |
+/// | `on_command_appended` | calls [`ManagerState::on_request_appended`] | a broker stops while others still treat it as a leader |
 /// | `on_command_expired` | calls [`ManagerState::on_heartbeat_expired`] | an overloaded controller fences live brokers |
 /// | a periodic task | calls [`run_session_expiry`](crate::cluster::ClusterControlManager::run_session_expiry) | dead brokers keep their partitions |
 /// | a task that a new leader runs at once | calls [`run_missing_leader_election`](crate::replication::ReplicationControlManager::run_missing_leader_election) | partitions stay without a leader after an interrupted fencing |
 /// | `handle` | calls [`handle_alter_partition`](crate::replication::ReplicationControlManager::handle_alter_partition) | no follower ever returns to an ISR |
 /// | `handle` | calls [`handle_assign_replicas_to_dirs`](crate::replication::ReplicationControlManager::handle_assign_replicas_to_dirs) | a replica on a failed or replaced disk is not recognized |
-pub trait ControllerContext: CommandHandler {
-    /// Returns the metadata image inside your replicated state.
+pub(crate) trait ControllerContext: CommandHandler {
+    /// Returns the metadata image inside the replicated state.
     fn image(state: &Self::State) -> &MetadataImage;
 
-    /// Wraps one of Kafka's records in your record type.
+    /// Wraps one of Kafka's records in the controller's record type.
     fn record(record: VersionedRecord) -> Self::Record;
 
-    /// Returns the managers' state inside your soft state.
+    /// Returns the managers' state inside the soft state.
     fn manager_state(soft: &Self::SoftState) -> &ManagerState;
 
     /// Returns the same value as [`manager_state`](Self::manager_state), mutably.
@@ -83,7 +83,7 @@ pub trait ControllerContext: CommandHandler {
     }
 
     /// The value of the topic configuration `key` that a placer sees, if the topic's own value is
-    /// `own`. Override this method if your configurations have defaults.
+    /// `own`. The default implementation knows no defaults.
     fn effective_topic_config(
         &self,
         state: &Self::State,
@@ -97,7 +97,7 @@ pub trait ControllerContext: CommandHandler {
 
 /// The settings of a topic that elections and the ELR depend on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TopicRules {
+pub(crate) struct TopicRules {
     /// `min.insync.replicas`: the leader of a smaller ISR commits no records.
     pub min_isr: usize,
     /// `unclean.leader.election.enable`: whether a replica that may lack acknowledged records can

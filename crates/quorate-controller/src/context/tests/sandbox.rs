@@ -11,13 +11,14 @@ use quorate_engine::{
 use quorate_metadata::{
     ConfigResource, Features, InvalidRecord, MetadataImage, MetadataStateMachine, MetadataVersion,
 };
+use quorate_protocol::messages::BrokerHeartbeatResponse;
 use quorate_protocol::records::{MetadataRecord, VersionedRecord};
 use quorate_types::{KRaftVersion, MonoTime, NodeId, Offset};
 
 use crate::cluster::ClusterControlManager;
-use crate::conformance::ContextProperty::{self, *};
-use crate::conformance::ManagerRequest;
-use crate::conformance::driver::Driver;
+use crate::context::tests::ContextProperty::{self, *};
+use crate::context::tests::ManagerRequest;
+use crate::context::tests::driver::Driver;
 use crate::context::{ControllerContext, ManagerProposal, TopicRules};
 use crate::error::ItemError;
 use crate::heartbeat::BrokerSessionConfig;
@@ -269,9 +270,9 @@ impl CommandHandler for SandboxController {
     ) {
         if !violates(ControlledShutdown)
             && let SandboxCommand::Request(ManagerRequest::Heartbeat(request), _) = command
-            && let Some(response) = response.downcast_ref()
+            && let Some(response) = response.downcast_ref::<BrokerHeartbeatResponse>()
         {
-            soft.on_heartbeat_appended(request, response, end);
+            soft.on_request_appended(&request.clone().into(), &response.clone().into(), end);
         }
     }
 

@@ -1,9 +1,7 @@
 //! For each property, a controller with one mistake that violates that property and no earlier
 //! property.
 
-pub(crate) mod sandbox;
-
-use self::sandbox::{ManagerSandbox, SandboxController, VIOLATED, to_command};
+use super::sandbox::{ManagerSandbox, SandboxController, VIOLATED, to_command};
 use super::{ContextProperty, ContextSuite, Violation};
 
 fn check(

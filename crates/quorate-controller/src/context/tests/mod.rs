@@ -1,16 +1,14 @@
-//! A conformance suite for implementations of [`ControllerContext`].
+//! Checks that a controller makes all the calls that the managers need from a
+//! [`ControllerContext`].
 //!
-//! [`ContextSuite`] runs your controller on a [`SingleNode`](quorate_engine::SingleNode), simulates
-//! three brokers, and names the first violated [`ContextProperty`]. The suite needs a function that
-//! turns a [`ManagerRequest`] into your command. It looks only at the state, never at your
-//! responses.
-//!
-//! `tests/own_records` in this crate runs the suite on a small controller.
+//! [`ContextSuite`] runs a controller on a [`SingleNode`](quorate_engine::SingleNode), simulates
+//! three brokers, and names the first violated [`ContextProperty`]. It looks only at the state,
+//! never at the responses.
 
 pub(crate) mod driver;
+mod mistakes;
 mod properties;
-#[cfg(test)]
-pub(crate) mod tests;
+pub(crate) mod sandbox;
 
 use quorate_engine::EngineConfig;
 use quorate_protocol::messages::create_topics::CreatableTopic;
@@ -18,15 +16,13 @@ use quorate_protocol::messages::{
     AlterPartitionRequest, AssignReplicasToDirsRequest, BrokerHeartbeatRequest,
     BrokerRegistrationRequest,
 };
-pub use quorate_types::Violation;
-use quorate_types::{MonoTime, catch_panic};
+use quorate_types::{MonoTime, Violation, catch_panic};
 
 use self::driver::{Driver, ToCommand};
 use crate::context::ControllerContext;
 
 /// What the suite asks of a controller.
 #[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
 pub enum ManagerRequest {
     /// Register a broker.
     RegisterBroker(BrokerRegistrationRequest),
@@ -52,7 +48,6 @@ pub enum ManagerRequest {
 
 /// What the managers need from the controller around them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ContextProperty {
     /// The bootstrap of an empty log finalizes `metadata.version`.
     Bootstrap,
