@@ -399,6 +399,11 @@ fn the_guide_to_extensions_quotes_its_example() {
 }
 
 #[test]
+fn the_guide_to_placers_quotes_its_example() {
+    assert_quotes("docs/placement.md", &["examples/hot_placer.rs".into()]);
+}
+
+#[test]
 fn the_guide_to_controllers_quotes_its_example() {
     let mut files = tree::rust_files(&tree::root().join("examples/composed"));
     files.push("examples/tests/examples/composed.rs".into());

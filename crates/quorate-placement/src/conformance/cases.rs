@@ -111,6 +111,7 @@ impl Case {
     /// Simplifies a case that has failed `check`, while it still violates the same property.
     pub(super) fn shrink(
         mut self: Arc<Case>,
+        suite: &PlacerSuite,
         mut violation: Violation<PlacerProperty>,
         check: impl Fn(&Arc<Case>) -> Checked,
     ) -> (Arc<Case>, Violation<PlacerProperty>) {
@@ -119,7 +120,9 @@ impl Case {
             for change in simplifications(self.brokers.len()) {
                 let mut simpler = self.clone();
                 change(Arc::make_mut(&mut simpler));
-                if simpler == self {
+
+                // A broker that loses its rack must not leave a host in two racks.
+                if simpler == self || suite.split_count(&simpler) > suite.split_count(&self) {
                     continue;
                 }
 
@@ -324,7 +327,34 @@ impl PlacerSuite {
         if !self.weights.is_empty() {
             broker.weight = self.weights[rng.index(self.weights.len())];
         }
+        self.with_labels_within_rack(broker)
+    }
+
+    /// Prefixes the values of the [labels within a rack](Self::label_within_rack) with the rack.
+    pub(super) fn with_labels_within_rack(&self, mut broker: UsableBroker) -> UsableBroker {
+        for name in &self.labels_within_rack {
+            if let Some(value) = broker.labels.get(*name) {
+                let value = format!("{}/{value}", broker.rack.as_deref().unwrap_or("no-rack"));
+                broker = broker.with_label(name, &value);
+            }
+        }
         broker
+    }
+
+    /// How many brokers share a label within a rack with an earlier broker of another rack. Only
+    /// the user's own cluster can begin with any.
+    fn split_count(&self, case: &Case) -> usize {
+        let mut racks = BTreeMap::new();
+        let mut count = 0;
+        for name in &self.labels_within_rack {
+            for broker in &case.brokers {
+                let Some(value) = broker.labels.get(*name) else { continue };
+                count += usize::from(
+                    *racks.entry((name, value)).or_insert(&broker.rack) != &broker.rack,
+                );
+            }
+        }
+        count
     }
 }
 

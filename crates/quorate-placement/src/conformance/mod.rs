@@ -15,7 +15,9 @@
 //!
 //! A refusal satisfies most properties. The suite therefore fails, with an
 //! [explanation](Violation::is_unchecked), if the placer refuses every case, or if its rules never
-//! make a difference. Both usually mean that the brokers lack a [label](PlacerSuite::label).
+//! make a difference. Both usually mean that the brokers lack a [label](PlacerSuite::label). It
+//! also fails if the placer reads a configuration that the suite's [topic](PlacerSuite::topic)
+//! lacks.
 //!
 //! ```
 //! use quorate_placement::conformance::{self, PlacerProperty, PlacerSuite};
@@ -35,6 +37,7 @@
 mod balance;
 mod call;
 mod cases;
+mod config_reads;
 mod cost;
 mod property;
 mod report;
@@ -61,6 +64,7 @@ pub use self::report::{
 use self::runner::Runner;
 #[cfg(feature = "proptest")]
 pub use self::strategies::PlacerCase;
+use crate::LabelPlacer;
 use crate::placer::{ReplicaPlacer, UsableBroker};
 use crate::topic::TopicDescription;
 
@@ -91,6 +95,9 @@ pub struct PlacerSuite {
     topic: &'static str,
     configs: &'static [(&'static str, &'static str)],
     labels: Vec<(&'static str, &'static [&'static str])>,
+    /// The names of the labels whose values each lie within one rack.
+    labels_within_rack: BTreeSet<&'static str>,
+    waived_configs: BTreeSet<&'static str>,
     weights: &'static [u32],
     /// The user's own brokers, sorted by id.
     cluster: Vec<UsableBroker>,
@@ -131,6 +138,8 @@ impl PlacerSuite {
             topic: DEFAULT_TOPIC,
             configs: &[],
             labels: Vec::new(),
+            labels_within_rack: BTreeSet::new(),
+            waived_configs: LabelPlacer::CONFIGS.into_iter().map(|(name, _)| name).collect(),
             weights: &[],
             cluster: Vec::new(),
             time_limit: Duration::from_secs(10),
@@ -175,6 +184,16 @@ impl PlacerSuite {
         self
     }
 
+    /// Accepts that the placer reads a configuration which the [topic](Self::topic) lacks.
+    ///
+    /// Otherwise the suite fails and names the key, because a rule that depends on the key would
+    /// pass without a test. The keys of [`LabelPlacer::CONFIGS`] are always accepted.
+    #[must_use]
+    pub fn without_config(mut self, name: &'static str) -> PlacerSuite {
+        self.waived_configs.insert(name);
+        self
+    }
+
     /// Gives brokers a label with one of these values. In random clusters, some brokers lack the
     /// label.
     ///
@@ -185,6 +204,23 @@ impl PlacerSuite {
             self.labels.push((name, values));
         }
         self
+    }
+
+    /// Like [`label`](Self::label), for a failure domain inside a rack, such as a host. Each rack
+    /// has its own `values`, prefixed with a name of that rack, so no value spans two racks.
+    ///
+    /// With a plain label, one host could be in two racks. A placer that keeps replicas on separate
+    /// hosts could then fail [`PlacerProperty::RackSpread`] on a cluster that cannot exist.
+    ///
+    /// If the labels come from [your own cluster](Self::cluster), pass no values.
+    #[must_use]
+    pub fn label_within_rack(
+        mut self,
+        name: &'static str,
+        values: &'static [&'static str],
+    ) -> PlacerSuite {
+        self.labels_within_rack.insert(name);
+        self.label(name, values)
     }
 
     /// Gives each broker one of these weights, and expects shares in proportion to them.
@@ -307,12 +343,12 @@ impl PlacerSuite {
         placer: &dyn ReplicaPlacer,
     ) -> Checked {
         Runner::run(self, placer, |runner| {
-            for offset in 0..self.seeds {
+            let result = (0..self.seeds).try_for_each(|offset| {
                 let seed = self.seed.wrapping_add(offset);
                 runner.check_random_cases(properties, seed)?;
-                runner.check_scenarios(properties, seed)?;
-            }
-            Ok(())
+                runner.check_scenarios(properties, seed)
+            });
+            runner.require_supplied_configs(properties, result)
         })
         .map_err(explain_if_optional)
     }

@@ -10,6 +10,7 @@ use quorate_types::{Rng, Violation};
 use super::balance::Distribution;
 use super::call::{Checked, PlacerCall, without_panic};
 use super::cases::Case;
+use super::config_reads::ObservedPlacer;
 use super::scenarios::{Scenario, Workload};
 use super::timing::Watchdog;
 use super::{PlacerProperty, PlacerSuite};
@@ -20,7 +21,7 @@ type Placed = Result<Vec<Vec<usize>>, PlacementError>;
 
 pub(super) struct Runner<'a> {
     pub suite: &'a PlacerSuite,
-    placer: &'a dyn ReplicaPlacer,
+    pub placer: &'a ObservedPlacer<'a>,
     watchdog: &'a Watchdog,
 }
 
@@ -30,6 +31,7 @@ impl Runner<'_> {
         placer: &dyn ReplicaPlacer,
         work: impl FnOnce(&Runner<'_>) -> T,
     ) -> T {
+        let placer = &ObservedPlacer::new(suite, placer);
         Watchdog::run(suite.time_limit, |watchdog| work(&Runner { suite, placer, watchdog }))
     }
 
@@ -69,9 +71,9 @@ impl Runner<'_> {
             _ => Err(unchecked),
         })?;
         match failure {
-            Some((case, checked, violation)) => {
-                Err(case.shrink(violation, |simpler| self.check_case(simpler, &checked)).1)
-            }
+            Some((case, checked, violation)) => Err(case
+                .shrink(self.suite, violation, |simpler| self.check_case(simpler, &checked))
+                .1),
             None => Ok(()),
         }
     }

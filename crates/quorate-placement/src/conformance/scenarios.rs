@@ -327,7 +327,7 @@ impl Scenario {
                     Some(Variation::OddWeights) => broker.weight -= broker.weight / 4,
                     _ => {}
                 }
-                brokers.push(broker);
+                brokers.push(suite.with_labels_within_rack(broker));
             }
         }
         brokers

@@ -15,6 +15,7 @@ use proptest::strategy::{NewTree, ValueTree};
 use proptest::test_runner::TestRunner;
 use quorate_types::{DirectoryId, Rng, Violation};
 
+use super::call::Checked;
 use super::cases::{Case, LARGE_CASE_INTERVAL, LOAD_ENDS};
 use super::runner::Runner;
 use super::scenarios::Scenario;
@@ -61,39 +62,43 @@ impl PlacerCase {
     /// # Errors
     /// The first violation. A placer may refuse this case, but the check fails with an explanation
     /// if the placer also refuses all of the suite's own cases, or if its rules make no difference
-    /// in any of them.
+    /// in any of them. It also fails if the placer reads a configuration that the topic lacks.
     pub fn check(&self, placer: &dyn ReplicaPlacer) -> Result<(), Violation<PlacerProperty>> {
         let properties = self.suite.enabled_properties()?;
         Runner::run(&self.suite, placer, |runner| {
-            if !self.is_only_scenario {
-                let case = Arc::new(self.to_case());
-                runner.check_case(&case, &properties).or_else(|violation| {
-                    // A missing label explains such a violation better.
-                    if violation.property.is_optional() {
-                        runner.require_meaningful_cases(&properties, self.suite.seed)?;
-                    }
-
-                    self.shrunk.get_or_init(|| {
-                        case.shrink(violation.clone(), |simpler| {
-                            runner.check_case(simpler, &properties)
-                        })
-                        .0
-                    });
-                    Err(violation)
-                })?;
-
-                // proptest has no hook for the end of a run, so each case makes this check.
-                runner.require_meaningful_cases(&properties, self.suite.seed)?;
-            }
-
-            if runner.check_first_accepted(&self.variants, &properties, self.seed)? {
-                return Ok(());
-            }
-            let mut shown = self.variants.iter().flat_map(|refused| refused.workload.properties());
-            let property = shown.find(|property| properties.contains(property));
-            property.map_or(Ok(()), |property| runner.require_accepted_scenario(*property))
+            runner.require_supplied_configs(&properties, self.check_with(runner, &properties))
         })
         .map_err(explain_if_optional)
+    }
+
+    fn check_with(&self, runner: &Runner<'_>, properties: &[PlacerProperty]) -> Checked {
+        if !self.is_only_scenario {
+            let case = Arc::new(self.to_case());
+            runner.check_case(&case, properties).or_else(|violation| {
+                // A missing label explains such a violation better.
+                if violation.property.is_optional() {
+                    runner.require_meaningful_cases(properties, self.suite.seed)?;
+                }
+
+                self.shrunk.get_or_init(|| {
+                    case.shrink(&self.suite, violation.clone(), |simpler| {
+                        runner.check_case(simpler, properties)
+                    })
+                    .0
+                });
+                Err(violation)
+            })?;
+
+            // proptest has no hook for the end of a run, so each case makes this check.
+            runner.require_meaningful_cases(properties, self.suite.seed)?;
+        }
+
+        if runner.check_first_accepted(&self.variants, properties, self.seed)? {
+            return Ok(());
+        }
+        let mut shown = self.variants.iter().flat_map(|refused| refused.workload.properties());
+        let property = shown.find(|property| properties.contains(property));
+        property.map_or(Ok(()), |property| runner.require_accepted_scenario(*property))
     }
 
     fn new(case: Case, suite: Arc<PlacerSuite>, variants: Vec<Scenario>) -> PlacerCase {

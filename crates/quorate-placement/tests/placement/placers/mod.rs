@@ -4,6 +4,7 @@
 mod cost;
 mod faulty;
 mod hanging;
+mod hosts;
 mod independent;
 mod label_placer;
 mod production_faults;
@@ -12,6 +13,7 @@ mod report;
 mod reported_faults;
 mod sound;
 mod ssd_pool;
+mod unsupplied_configs;
 mod witness;
 
 use proptest::test_runner::{Config, TestError, TestRng, TestRunner};
