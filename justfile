@@ -36,11 +36,11 @@ scripts:
 
 # Update the lists of public APIs.
 public-api:
-    public-api/check --update
+    checks/public-api/check --update
 
 # Show that the simulator finds typical mistakes: all of them, or those with these names.
 mutants *names:
-    mutants/run "$@"
+    checks/mutants/run "$@"
 
 # List the lines of a crate that its own tests never run. It needs cargo-llvm-cov.
 coverage crate:
@@ -60,7 +60,7 @@ mutation-of-change crate base="main":
 
 # Fuzz `log`, `rpc`, `sasl` or `settings`. It needs cargo-fuzz and a nightly toolchain.
 fuzz target seconds="60":
-    fuzz/run "$1" "$2"
+    checks/fuzz/run "$1" "$2"
 
 # Simulate random histories of Kafka clusters.
 simulate seconds="60":

@@ -3,7 +3,7 @@ version: 2
 updates:
   - package-ecosystem: cargo
     # The tenant service depends on our crates by path, so its lock file changes with the workspace's manifest.
-    directories: [/, /examples/tenant_service, /public-api]
+    directories: [/, /examples/tenant_service, /checks/public-api]
     schedule:
       interval: weekly
     cooldown:
@@ -15,7 +15,7 @@ updates:
       compatible:
         update-types: [minor, patch]
     ignore:
-      # Its version must match the compiler in `public-api/check`.
+      # Its version must match the compiler in `checks/public-api/check`.
       - dependency-name: public-api
 
   - package-ecosystem: github-actions
@@ -35,6 +35,6 @@ updates:
         patterns: ["*"]
 
   - package-ecosystem: gomod
-    directory: /interop/linearizability/checker
+    directory: /checks/interop/linearizability/checker
     schedule:
       interval: monthly

@@ -42,7 +42,7 @@ jobs:
         if: matrix.group == 'testing'
         with:
           go-version: stable
-          cache-dependency-path: interop/linearizability/checker/go.sum
+          cache-dependency-path: checks/interop/linearizability/checker/go.sum
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - uses: Swatinem/rust-cache@v2
         with:
@@ -89,4 +89,4 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
-      - run: mutants/run
+      - run: checks/mutants/run

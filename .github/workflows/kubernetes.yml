@@ -1,4 +1,4 @@
-# The manifests and their guides on a one-node cluster; see interop/README.md. The runner's image includes kind.
+# The manifests and their guides on a one-node cluster; see checks/interop/README.md. The runner's image includes kind.
 name: Kubernetes
 
 on:
@@ -35,4 +35,4 @@ jobs:
           MINIO_ROOT_USER=tester MINIO_ROOT_PASSWORD=only-for-tests minio/bin/minio server --address "$gateway:9000" objects >minio.log 2>&1 &
           curl --fail --retry 30 --retry-delay 1 --retry-all-errors "http://$gateway:9000/minio/health/cluster"
           printf '%s\n' "AWS_ENDPOINT=http://$gateway:9000" AWS_ALLOW_HTTP=true AWS_ACCESS_KEY_ID=tester AWS_SECRET_ACCESS_KEY=only-for-tests >s3.env
-      - run: interop/run --only kubernetes,kubernetes-tenants --context kind-quorate --storage s3://tenants --s3-env "$RUNNER_TEMP/s3.env"
+      - run: checks/interop/run --only kubernetes,kubernetes-tenants --context kind-quorate --storage s3://tenants --s3-env "$RUNNER_TEMP/s3.env"

@@ -1,4 +1,4 @@
-//! Tests of the log and of duplicate detection. The simulator and `interop/` test the rest.
+//! Tests of the log and of duplicate detection. The simulator and `checks/interop/` test the rest.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The two versions of `rolling_upgrade` in `ManagerHarness`. The suite `upgrades` in `interop`
-//! runs them as processes.
+//! The two versions of `rolling_upgrade` in `ManagerHarness`. The suite `upgrades` in
+//! `checks/interop` runs them as processes.
 
 #[allow(dead_code, reason = "only its managers run here")]
 #[path = "../../rolling_upgrade.rs"]

@@ -51,7 +51,7 @@ fn main() -> ExitCode {
     if failures.is_empty() && !results.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Prints the JSON that `interop/compare-release` compares with a release.
+/// Prints the JSON that `checks/interop/compare-release` compares with a release.
 fn describe() {
     let bounds = |range: VersionRange| [range.min, range.max];
     let messages = common::codecs().into_iter().map(|codec| (codec.name, bounds(codec.versions)));
@@ -74,7 +74,9 @@ fn missing_vectors() -> Vec<String> {
         for version in
             (versions.min..=versions.max).filter(|version| !covered.contains(&(name, *version)))
         {
-            missing.push(format!("{name} {version} has no vector; run interop/compare-release"));
+            missing.push(format!(
+                "{name} {version} has no vector; run checks/interop/compare-release"
+            ));
         }
     }
     missing

@@ -18,7 +18,7 @@ use crate::{Process, Site, http_client, wait_until};
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A line of the history, as `interop/linearizability/checker` reads it.
+/// A line of the history, as `checks/interop/linearizability/checker` reads it.
 #[derive(Clone, Serialize)]
 struct Attempt {
     verb: String,
@@ -100,7 +100,7 @@ impl Clients {
             .args(["run", "-buildvcs=false", "."])
             .args([&path, &path.with_extension("html")])
             .current_dir(
-                Path::new(env!("CARGO_MANIFEST_DIR")).join("../../interop/linearizability/checker"),
+                Path::new(env!("CARGO_MANIFEST_DIR")).join("../../checks/interop/linearizability/checker"),
             )
             .output()
             .expect("Go is installed");

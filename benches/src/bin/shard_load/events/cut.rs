@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 struct Clients {
     routes: Mutex<Routes>,
     start: Instant,
-    /// The input of `interop/linearizability/checker`.
+    /// The input of `checks/interop/linearizability/checker`.
     history: Mutex<String>,
     next_value: AtomicUsize,
     unknown_writes: AtomicUsize,
@@ -152,7 +152,8 @@ impl Clients {
         let history = directory.join("history.jsonl");
         fs::write(&history, &*self.history.lock().unwrap())?;
 
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/../interop/linearizability/checker");
+        let source =
+            concat!(env!("CARGO_MANIFEST_DIR"), "/../checks/interop/linearizability/checker");
         let mut checker = Command::new("go");
         checker.current_dir(source).args(["run", "-buildvcs=false", "."]);
         checker.arg(history).arg(directory.join("history.html"));

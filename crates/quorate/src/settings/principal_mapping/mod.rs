@@ -248,7 +248,7 @@ fn parse_replacement(text: &str, pattern: &JavaPattern) -> Result<Vec<Replacemen
 mod tests {
     use super::*;
 
-    /// `interop/scripts/PrincipalVerdicts.java` writes this file, and describes its columns.
+    /// `checks/interop/scripts/PrincipalVerdicts.java` writes this file, and describes its columns.
     const VERDICTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/principals.tsv");
 
     #[test]
