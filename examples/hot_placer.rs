@@ -13,7 +13,9 @@ use quorate::types::{NodeId, Rng};
 struct HotOnNvme;
 
 fn has_allowed_disk(topic: &dyn TopicDescriber, broker: &UsableBroker) -> bool {
-    let is_hot = topic.config("store.hot").as_deref() == Some("true");
+    // As in Kafka, the controller also accepts `TRUE`, and spaces around the value.
+    let hot = topic.config("store.hot");
+    let is_hot = hot.is_some_and(|hot| hot.trim().eq_ignore_ascii_case("true"));
     !is_hot || broker.label("disk") == Some("nvme")
 }
 
@@ -165,8 +167,14 @@ fn a_suite_that_forgets_the_topic_names_its_configuration() {
 
 #[test]
 fn a_host_in_two_racks_would_make_the_placer_violate_the_spread_over_racks() {
-    let suite = PlacerSuite::new().without_config("store.hot").label("host", &["a", "b", "c", "d"]);
-    assert!(suite.check_property(PlacerProperty::RackSpread, &HotOnNvme).is_err());
+    const HOSTS: &[&str] = &["a", "b", "c", "d"];
+    let check = |suite: PlacerSuite| {
+        suite.without_config("store.hot").check_property(PlacerProperty::RackSpread, &HotOnNvme)
+    };
+
+    let violation = check(PlacerSuite::new().label("host", HOSTS)).unwrap_err();
+    assert!(violation.property == PlacerProperty::RackSpread && !violation.is_unchecked);
+    check(PlacerSuite::new().label_within_rack("host", HOSTS)).unwrap();
 }
 
 #[test]

@@ -12,6 +12,9 @@ pub trait TopicDescriber {
 
     /// The effective value of a topic configuration, such as `cleanup.policy`: the topic's own
     /// value or the default of the cluster. `None` if there is no such configuration.
+    ///
+    /// The value is the text that was set. As in Kafka, a boolean can have any case, and a boolean
+    /// or a number can have spaces around it.
     fn config(&self, name: &str) -> Option<String>;
 
     /// The replicas of an existing partition, beginning with the preferred leader. During a

@@ -277,7 +277,8 @@ impl<'a> Distribution<'a> {
             let weights = (broker.weight, self.weight(at), (self.suite.leader_weight)(broker));
             // A broker that reports no directories still has one.
             let directories = broker.directories.len().max(1);
-            (self.roles(at), &broker.labels, weights, directories, load(broker), broker.fenced)
+            let labels = self.suite.labels_without_rack(broker);
+            (self.roles(at), labels, weights, directories, load(broker), broker.fenced)
         };
 
         let mut pools = Vec::new();

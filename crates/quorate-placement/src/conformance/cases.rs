@@ -341,6 +341,18 @@ impl PlacerSuite {
         broker
     }
 
+    /// A broker's labels without these prefixes, with which no two racks would look alike.
+    pub(super) fn labels_without_rack<'a>(
+        &self,
+        broker: &'a UsableBroker,
+    ) -> Vec<(&'a str, &'a str)> {
+        let labels = broker.labels.iter().map(|(name, value)| match value.split_once('/') {
+            Some((_rack, value)) if self.labels_within_rack.contains(&**name) => (&**name, value),
+            _ => (&**name, &**value),
+        });
+        labels.collect()
+    }
+
     /// How many brokers share a label within a rack with an earlier broker of another rack. Only
     /// the user's own cluster can begin with any.
     fn split_count(&self, case: &Case) -> usize {

@@ -75,18 +75,22 @@ impl TopicDescriber for ObservedTopic<'_> {
 impl Runner<'_> {
     /// Fails if the placer has read a key that no case supplies. A violation in the `result` of the
     /// checks of these `properties` takes precedence, unless it only says that something is
-    /// unchecked.
+    /// unchecked. `own_topic` is the topic of a case that the user can have changed.
     pub fn require_supplied_configs(
         &self,
         properties: &[PlacerProperty],
+        own_topic: Option<&dyn TopicDescriber>,
         result: Checked,
     ) -> Checked {
         // With one test for each property, only one of the tests needs to fail.
-        let property = match properties.first() {
-            Some(first) if !self.suite.has_property(PlacerProperty::ObeysRules) => *first,
-            _ => PlacerProperty::ObeysRules,
+        let mut candidates =
+            [PlacerProperty::ObeysRules].into_iter().chain(PlacerProperty::ALL.iter().copied());
+        let Some(property) = candidates.find(|property| self.suite.has_property(*property)) else {
+            return result;
         };
-        let keys = self.placer.missing_keys.lock().unwrap_or_else(PoisonError::into_inner);
+
+        let mut keys = self.placer.missing_keys.lock().unwrap_or_else(PoisonError::into_inner);
+        keys.retain(|key| own_topic.is_none_or(|topic| topic.config(key).is_none()));
         let is_violated = result.as_ref().is_err_and(|violation| !violation.is_unchecked);
         if keys.is_empty() || is_violated || !properties.contains(&property) {
             return result;

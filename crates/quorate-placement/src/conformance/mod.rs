@@ -212,7 +212,8 @@ impl PlacerSuite {
     /// With a plain label, one host could be in two racks. A placer that keeps replicas on separate
     /// hosts could then fail [`PlacerProperty::RackSpread`] on a cluster that cannot exist.
     ///
-    /// If the labels come from [your own cluster](Self::cluster), pass no values.
+    /// If all labels come from [your own cluster](Self::cluster), pass no values. The generated
+    /// values have the prefix then too. Several such labels are drawn independently of each other.
     #[must_use]
     pub fn label_within_rack(
         mut self,
@@ -348,7 +349,7 @@ impl PlacerSuite {
                 runner.check_random_cases(properties, seed)?;
                 runner.check_scenarios(properties, seed)
             });
-            runner.require_supplied_configs(properties, result)
+            runner.require_supplied_configs(properties, None, result)
         })
         .map_err(explain_if_optional)
     }
@@ -360,7 +361,22 @@ impl PlacerSuite {
             let details = "PlacerSuite::without has switched off every property";
             return Err(Violation::unchecked(PlacerProperty::NoPanic, details));
         }
+
+        if let Some(name) = self.labels_within_rack.iter().find(|name| !self.supplies_label(name)) {
+            let details = format!(
+                "no generated broker has the label {name}; pass values to \
+                 PlacerSuite::label_within_rack, or take all labels from PlacerSuite::cluster"
+            );
+            return Err(Violation::unchecked(enabled[0], details));
+        }
         Ok(enabled)
+    }
+
+    fn supplies_label(&self, name: &str) -> bool {
+        if self.takes_labels_from_cluster() {
+            return self.cluster.iter().any(|broker| broker.label(name).is_some());
+        }
+        self.labels.iter().any(|(declared, _)| *declared == name)
     }
 
     fn has_property(&self, property: PlacerProperty) -> bool {

@@ -66,7 +66,8 @@ impl PlacerCase {
     pub fn check(&self, placer: &dyn ReplicaPlacer) -> Result<(), Violation<PlacerProperty>> {
         let properties = self.suite.enabled_properties()?;
         Runner::run(&self.suite, placer, |runner| {
-            runner.require_supplied_configs(&properties, self.check_with(runner, &properties))
+            let result = self.check_with(runner, &properties);
+            runner.require_supplied_configs(&properties, Some(&self.topic), result)
         })
         .map_err(explain_if_optional)
     }

@@ -92,3 +92,50 @@ fn the_built_in_placer_spreads_over_hosts_within_racks() {
         suite.check(&LabelPlacer).unwrap();
     }
 }
+
+#[test]
+fn a_label_within_a_rack_that_no_generated_broker_gets_is_reported() {
+    let cluster = [UsableBroker::new(1, Some("east")).with_label("host", "a")];
+    let own = PlacerSuite::new().required_only().cluster(cluster).label_within_rack("host", &[]);
+    own.check(&StripedPlacer).unwrap();
+
+    // With a declared label, the generated brokers no longer get the labels of the own cluster.
+    for suite in [own.label("disk", &["ssd"]), PlacerSuite::new().label_within_rack("host", &[])] {
+        let violation = suite.check(&StripedPlacer).unwrap_err();
+        assert!(violation.is_unchecked && violation.details.contains("label host"), "{violation}");
+    }
+}
+
+/// Places as Kafka does, but if the brokers have loads, a replica in the first rack always leads.
+struct FavoursFirstRackUnderLoad;
+
+impl ReplicaPlacer for FavoursFirstRackUnderLoad {
+    fn place(
+        &self,
+        rng: &mut Rng,
+        topic: &dyn TopicDescriber,
+        spec: PlacementSpec,
+        brokers: &[UsableBroker],
+    ) -> Result<Vec<Vec<NodeId>>, PlacementError> {
+        let mut partitions = StripedPlacer.place(rng, topic, spec, brokers)?;
+        if brokers.iter().all(|broker| broker.replica_count == brokers[0].replica_count) {
+            return Ok(partitions);
+        }
+
+        let is_favoured =
+            |broker: &&UsableBroker| broker.rack.as_deref() == Some("rack-0") && !broker.fenced;
+        let favoured: Vec<_> = brokers.iter().filter(is_favoured).map(|broker| broker.id).collect();
+        for replicas in &mut partitions {
+            replicas.sort_by_key(|id| !favoured.contains(id));
+        }
+        Ok(partitions)
+    }
+}
+
+#[test]
+fn racks_with_the_same_hosts_and_loads_are_still_compared() {
+    for suite in [PlacerSuite::new(), PlacerSuite::new().label_within_rack("host", HOSTS)] {
+        let found = suite.check_property(PlacerProperty::LeaderBalance, &FavoursFirstRackUnderLoad);
+        assert!(found.is_err_and(|violation| !violation.is_unchecked));
+    }
+}

@@ -1,5 +1,7 @@
 //! The suite names the configurations that a placer reads but no case supplies.
 
+use proptest::strategy::{Strategy, ValueTree};
+use proptest::test_runner::TestRunner;
 use quorate_placement::conformance::{PlacerProperty, PlacerSuite};
 use quorate_placement::{
     LabelPlacer, PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, TopicDescriber,
@@ -75,4 +77,28 @@ fn one_of_the_tests_for_single_properties_fails_and_no_property_can_hide_the_key
 fn a_violation_is_reported_before_the_keys() {
     let suite = suite().property("never", |_| Some("violated".into()));
     assert_eq!(suite.check(&Reader).unwrap_err().property, PlacerProperty::Custom);
+}
+
+#[test]
+fn without_the_property_for_rules_still_only_one_test_fails() {
+    let suite = suite().without(PlacerProperty::ObeysRules);
+    let fails = |property: &&PlacerProperty| {
+        let result = suite.check_property(**property, &Reader);
+        result.is_err_and(|violation| violation.details.contains("in.place"))
+    };
+    let required =
+        PlacerProperty::ALL.iter().filter(|property| **property < PlacerProperty::Custom);
+    let enabled = required.filter(|property| **property != PlacerProperty::ObeysRules);
+    assert_eq!(enabled.filter(fails).count(), 1);
+}
+
+#[test]
+fn a_case_of_proptest_can_supply_a_key_itself() {
+    let suite = suite().without_config("in.rules").without_config("in.large.clusters");
+    let mut runner = TestRunner::deterministic();
+    let mut case = suite.any_case().new_tree(&mut runner).unwrap().current();
+    case.check(&Reader).unwrap_err();
+
+    case.topic.configs.insert("in.place".into(), "1".into());
+    case.check(&Reader).unwrap();
 }
