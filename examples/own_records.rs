@@ -24,7 +24,7 @@ use quorate_controller::extension::{
 use quorate_controller::manager::TopicSpec;
 use quorate_controller::{ControllerCommand, ItemError};
 use quorate_engine::{CommandId, Engine, EngineConfig, EngineOutput, MemoryLog, StateSnapshot};
-use quorate_metadata::{PartitionId, decode_snapshot, encode_snapshot};
+use quorate_metadata::{LoadedSnapshot, PartitionId, decode_snapshot, encode_snapshot};
 use quorate_types::{IncarnationId, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, WallTime};
 
 const CLUSTER_ID: &str = "search";
@@ -77,9 +77,13 @@ fn write_snapshot(controller: &Controller) -> Result<Snapshot> {
 }
 
 fn load_snapshot(controller: &mut Controller, snapshot: &Snapshot) -> Result<()> {
-    let image = decode_snapshot(snapshot.end, &snapshot.image)?.image;
+    let LoadedSnapshot { image, header, .. } = decode_snapshot(snapshot.end, &snapshot.image)?;
     let own = serde_json::from_slice(&snapshot.schemas)?;
-    controller.install_snapshot(ExtendedState { image, own }, snapshot.end, WallTime(0));
+    controller.install_snapshot(
+        ExtendedState { image, own },
+        snapshot.end,
+        header.last_contained_log_timestamp,
+    );
     Ok(())
 }
 
@@ -119,10 +123,11 @@ impl Cluster {
     /// Elects a new controller, which loads the snapshot and applies the records after it.
     fn fail_over(&mut self, snapshot: Option<&Snapshot>) -> Result<()> {
         self.controller = new_controller(&mut self.rng);
+        let mut from = Offset::ZERO;
         if let Some(snapshot) = snapshot {
             load_snapshot(&mut self.controller, snapshot)?;
+            from = snapshot.end.offset;
         }
-        let from = self.controller.next_apply_offset().context("not a standby")?;
         self.controller.apply_committed(&self.log.read(from, self.log.end()));
 
         let (epoch, start) = self.log.become_leader();

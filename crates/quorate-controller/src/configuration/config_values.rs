@@ -11,7 +11,7 @@ use crate::ApiError;
 const MAX_CONFIG_VALUE_LENGTH: usize = 32_767;
 
 /// Checks Kafka's limit on the length of a value.
-pub(crate) fn check_length(value: &str) -> Result<(), ApiError> {
+pub(super) fn check_length(value: &str) -> Result<(), ApiError> {
     if value.encode_utf16().count() <= MAX_CONFIG_VALUE_LENGTH {
         return Ok(());
     }

@@ -83,16 +83,13 @@ pub(crate) trait ControllerContext: CommandHandler {
     }
 
     /// The value of the topic configuration `key` that a placer sees, if the topic's own value is
-    /// `own`. The default implementation knows no defaults.
+    /// `own`.
     fn effective_topic_config(
         &self,
         state: &Self::State,
         key: &str,
         own: Option<&str>,
-    ) -> Option<String> {
-        let _ = (state, key);
-        own.map(str::to_owned)
-    }
+    ) -> Option<String>;
 }
 
 /// The settings of a topic that elections and the ELR depend on.

@@ -1,11 +1,13 @@
 //! Makes all the calls that the managers need, around a user's extension.
 
 use std::fmt;
+use std::num::NonZeroU16;
 use std::time::Duration;
 
+use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_engine::{CommandHandler, EarlyReturn, Proposal, ReplicatedState};
 use quorate_metadata::{
-    Features, InvalidRecord, MetadataImage, MetadataStateMachine, MetadataVersion,
+    ConfigResource, Features, InvalidRecord, MetadataImage, MetadataStateMachine, MetadataVersion,
 };
 use quorate_placement::ReplicaPlacer;
 use quorate_protocol::messages::Request;
@@ -17,15 +19,19 @@ use super::{
     ExtensionTx,
 };
 use crate::cluster::ClusterControlManager;
+use crate::configuration::static_min_insync_replicas;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::policy_error;
+use crate::features::check_finalized_levels;
 use crate::heartbeat::BrokerSessionConfig;
 use crate::manager::{DEFAULT_TICK_INTERVAL, MIN_TICK_INTERVAL};
 use crate::quorum_controller::error_responses::error_response;
 use crate::quorum_controller::tasks::managers_first_runs;
-use crate::records::feature_level_record;
+use crate::records::{config_record, feature_level_record};
 use crate::replication::ReplicationControlManager;
-use crate::{ApiError, ControllerConfig, ControllerTask, ItemError, ManagerState, Plugins};
+use crate::{
+    ApiError, ControllerConfig, ControllerTask, ItemError, ManagerState, Plugins, QuorumController,
+};
 
 /// The three managers together with a [`ControllerExtension`], as a [`CommandHandler`] for the
 /// engine. Submit each command with its [priority](ExtendedCommand::priority) and its
@@ -36,11 +42,11 @@ use crate::{ApiError, ControllerConfig, ControllerTask, ItemError, ManagerState,
 /// | From | Requests |
 /// |---|---|
 /// | brokers | BrokerRegistration, BrokerHeartbeat, AlterPartition, AssignReplicasToDirs |
-/// | operators | UnregisterBroker, ElectLeaders, ElectReplicas, DescribeOfflinePartitions, AlterPartitionReassignments, ListPartitionReassignments, UnregisterController |
-/// | controllers | ControllerRegistration |
+/// | operators | UnregisterBroker, ElectLeaders, ElectReplicas, DescribeOfflinePartitions, AlterPartitionReassignments, ListPartitionReassignments |
+/// | controllers | ControllerRegistration; UnregisterController from `metadata.version` 4.4-IV2 |
 ///
-/// Other requests to a controller fail with UNSUPPORTED_VERSION. These include CreateTopics and
-/// DeleteTopics, so topics come and go only through your commands.
+/// Other requests to a controller fail with UNSUPPORTED_VERSION. These include CreateTopics,
+/// CreatePartitions, DeleteTopics and AlterConfigs, so only your commands make such changes.
 ///
 /// A new cluster gets the default `metadata.version`, and eligible leader replicas (KIP-966). The
 /// soft state is the [`ManagerState`].
@@ -48,7 +54,7 @@ use crate::{ApiError, ControllerConfig, ControllerTask, ItemError, ManagerState,
 pub struct ExtendedController<E> {
     cluster_id: String,
     node_id: NodeId,
-    /// Only the placer and the sessions differ from the defaults.
+    /// Only the placer, the sessions and the minimum ISR differ from the defaults.
     pub(super) config: ControllerConfig,
     extension: E,
     tick_interval: Duration,
@@ -68,7 +74,7 @@ impl<E: ControllerExtension> ExtendedController<E> {
     }
 
     /// Sets the placer, which chooses new replicas, and whose rules hold for reassignments. It sees
-    /// only the configurations that a topic sets itself.
+    /// the configurations that a topic sets itself, and the defaults of Kafka's keys.
     #[must_use]
     pub fn with_placer(mut self, placer: impl ReplicaPlacer + 'static) -> ExtendedController<E> {
         self.config.plugins = Plugins::default().with_placer(placer);
@@ -84,8 +90,19 @@ impl<E: ControllerExtension> ExtendedController<E> {
         self
     }
 
+    /// Sets `min.insync.replicas` for the topics that have no value of their own. The default is 1.
+    ///
+    /// Only a new cluster uses this setting. It stores the value in its log, which overrides the
+    /// value in each broker's configuration.
+    #[must_use]
+    pub fn with_min_insync_replicas(mut self, min: NonZeroU16) -> ExtendedController<E> {
+        self.config.static_configs.insert(MIN_INSYNC_REPLICAS.to_owned(), min.to_string());
+        self
+    }
+
     /// The time at which a command expires in the engine's queue. A heartbeat that expires there
-    /// still extends its session, so an overloaded controller does not fence live brokers.
+    /// still extends its session, so an overloaded controller does not fence live brokers. Your own
+    /// commands get no expiry here, so pass the deadline of their client instead.
     pub fn expires_at(&self, command: &ExtendedCommand<E::Command>) -> Option<MonoTime> {
         match command {
             ExtendedCommand::Kafka(command) => command.queue_expiry(&self.config),
@@ -142,6 +159,17 @@ impl<E: ControllerExtension> ControllerContext for ExtendedController<E> {
     fn placer(&self) -> &dyn ReplicaPlacer {
         self.config.plugins.placer()
     }
+
+    fn effective_topic_config(
+        &self,
+        state: &Self::State,
+        key: &str,
+        own: Option<&str>,
+    ) -> Option<String> {
+        let of_cluster = || state.image.configs().cluster_config(key);
+        let default = || self.config.plugins.topic_config_keys().get(key)?.default;
+        own.or_else(of_cluster).or_else(default).map(str::to_owned)
+    }
 }
 
 impl<E: ControllerExtension> CommandHandler for ExtendedController<E> {
@@ -154,6 +182,14 @@ impl<E: ControllerExtension> CommandHandler for ExtendedController<E> {
         self.node_id = id;
     }
 
+    fn check_state(
+        &self,
+        state: &Self::State,
+        is_caught_up: bool,
+    ) -> Result<(), Box<dyn std::error::Error>> {
+        Ok(check_finalized_levels(&self.config, &state.image, is_caught_up)?)
+    }
+
     fn new_soft_state(&self, state: &Self::State, now: MonoTime) -> ManagerState {
         ManagerState::new(&state.image, self.config.session_config(), now)
     }
@@ -161,12 +197,18 @@ impl<E: ControllerExtension> CommandHandler for ExtendedController<E> {
     fn bootstrap(&self, proposal: &mut Proposal<'_, Self>) -> Result<(), EarlyReturn> {
         self.config.validate().map_err(|error| proposal.abandon(error))?;
         if proposal.image().features().has_metadata_version() {
-            return Ok(());
+            let supported = check_finalized_levels(&self.config, proposal.image(), true);
+            return supported.map_err(|error| proposal.abandon(error));
         }
 
         let level = MetadataVersion::DEFAULT.level();
         proposal.push_metadata(feature_level_record(MetadataVersion::FEATURE, level))?;
-        proposal.push_metadata(feature_level_record(Features::ELR, 1))
+        proposal.push_metadata(feature_level_record(Features::ELR, 1))?;
+
+        // The ELR is correct only if the controller and all brokers use the same minimum ISR.
+        let min_isr = static_min_insync_replicas(&self.config.static_configs);
+        let cluster = ConfigResource::cluster();
+        proposal.push_metadata(config_record(&cluster, MIN_INSYNC_REPLICAS, Some(&min_isr)))
     }
 
     fn handle(
@@ -203,6 +245,27 @@ impl<E: ControllerExtension> CommandHandler for ExtendedController<E> {
     fn ordering_key(command: &Self::Command) -> Option<u64> {
         match command {
             ExtendedCommand::Kafka(command) => command.ordering_key(),
+            ExtendedCommand::Own(_) => None,
+        }
+    }
+
+    fn command_size(command: &Self::Command) -> usize {
+        match command {
+            ExtendedCommand::Kafka(command) => QuorumController::command_size(command),
+            ExtendedCommand::Own(_) => 0,
+        }
+    }
+
+    fn response_size(response: &Self::Response) -> usize {
+        match response {
+            ExtendedResponse::Kafka(response) => QuorumController::response_size(response),
+            ExtendedResponse::Own(_) => 0,
+        }
+    }
+
+    fn received_at(command: &Self::Command) -> Option<MonoTime> {
+        match command {
+            ExtendedCommand::Kafka(command) => QuorumController::received_at(command),
             ExtendedCommand::Own(_) => None,
         }
     }

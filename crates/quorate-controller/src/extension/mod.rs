@@ -69,7 +69,8 @@ use crate::{ApiError, ControllerCommand, ItemError};
 /// they must not block.
 pub trait ControllerExtension: Sized {
     /// Your replicated state, beside the [`MetadataImage`]. The engine clones it in every round, so
-    /// a large state needs persistent collections, such as those of the crate imbl.
+    /// a large state needs persistent collections, such as those of the crate imbl. A clone
+    /// must not share mutable data, as an `Arc<Mutex<_>>` would, or a failed command is not undone.
     type State: Clone + Default;
     /// A change of your state, which the log stores beside Kafka's records.
     type Record: Clone;
@@ -78,7 +79,8 @@ pub trait ControllerExtension: Sized {
     /// The response to a command that has succeeded.
     type Response;
 
-    /// Applies a record. Every node does this, so the result must depend on nothing else.
+    /// Applies a record. Every node does this, so the result must depend on nothing else. A
+    /// panic on a committed record stops the engine, so validate in [`handle`](Self::handle).
     fn apply(state: &mut Self::State, record: &Self::Record);
 
     /// Handles a command on the active controller. All its changes are one batch of the log, and

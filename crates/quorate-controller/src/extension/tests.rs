@@ -1,20 +1,22 @@
 //! An extension whose commands are functions, with the managers around it.
 
+use std::num::NonZeroU16;
 use std::time::Duration;
 
-use quorate_engine::{CommandError, EngineConfig, SingleNode};
-use quorate_metadata::Partition;
+use quorate_engine::{CommandError, CommandHandler, EngineConfig, ReplicatedState, SingleNode};
+use quorate_metadata::{Features, Partition};
 use quorate_placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, TopicDescriber, UsableBroker,
 };
 use quorate_protocol::messages::*;
-use quorate_types::{ErrorCode, MonoTime, NodeId, Rng};
+use quorate_types::{ErrorCode, MonoTime, NodeId, Offset, Rng};
 
 use super::*;
 use crate::context::tests::driver::Driver;
 use crate::context::tests::{ContextSuite, ManagerRequest};
 use crate::heartbeat::BrokerSessionConfig;
 use crate::manager::TopicSpec;
+use crate::records::feature_level_record;
 
 const CLUSTER_ID: &str = "test";
 const SECOND: Duration = Duration::from_secs(1);
@@ -185,7 +187,11 @@ fn invalid_configurations_and_shards_are_refused_but_own_keys_are_stored() {
     let mut cluster = start(controller());
     run(&mut cluster, create_with_note).unwrap();
 
+    let long: &str = "€".repeat(11_000).leak();
     for (key, value, expected) in [
+        ("", "german", ErrorCode::InvalidConfig),
+        (long, "german", ErrorCode::InvalidConfig),
+        ("search.analyzer", long, ErrorCode::InvalidConfig),
         ("min.insync.replicas", "0", ErrorCode::InvalidConfig),
         ("quorate.placement.pool", "=", ErrorCode::InvalidConfig),
         (quorate_metadata::shards::SINGLE_OWNER_CONFIG, "true", ErrorCode::InvalidConfig),
@@ -227,8 +233,10 @@ impl ReplicaPlacer for FirstTwo {
 fn an_extension_grows_moves_and_deletes_topics_with_its_placer() {
     let mut cluster = start(controller().with_placer(FirstTwo));
     run(&mut cluster, create_with_note).unwrap();
-    assert_eq!(run(&mut cluster, |tx| tx.add_partitions("books", 5)), Ok(ErrorCode::None));
-    assert_eq!(cluster.image().topics().broker_counts(NodeId(1)).leaders, 5);
+    for _attempt in 0..2 {
+        assert_eq!(run(&mut cluster, |tx| tx.add_partitions("books", 5)), Ok(ErrorCode::None));
+        assert_eq!(cluster.image().topics().broker_counts(NodeId(1)).leaders, 5);
+    }
 
     let refused = run(&mut cluster, |tx| tx.reassign("books", 0, &[NodeId(3)]));
     assert_eq!(refused, Ok(ErrorCode::InvalidReplicaAssignment));
@@ -236,8 +244,76 @@ fn an_extension_grows_moves_and_deletes_topics_with_its_placer() {
     assert_eq!(first_partition(&cluster).replicas[..], [NodeId(2)]);
 
     let id = cluster.image().topics().by_name("books").unwrap().id();
-    assert_eq!(run(&mut cluster, move |tx| tx.delete_topic(id)), Ok(ErrorCode::None));
-    assert_eq!(cluster.image().topics().len(), 0);
+    for _attempt in 0..2 {
+        assert_eq!(run(&mut cluster, move |tx| tx.delete_topic(id)), Ok(ErrorCode::None));
+        assert_eq!(cluster.image().topics().len(), 0);
+    }
+}
+
+/// Refuses every topic, and names its `cleanup.policy` and its `search.analyzer`.
+struct NamesConfigs;
+
+impl ReplicaPlacer for NamesConfigs {
+    fn place(
+        &self,
+        _: &mut Rng,
+        topic: &dyn TopicDescriber,
+        _: PlacementSpec,
+        _: &[UsableBroker],
+    ) -> Result<Vec<Vec<NodeId>>, PlacementError> {
+        let values = ["cleanup.policy", "search.analyzer"].map(|key| topic.config(key));
+        Err(PlacementError::refused(format!("{values:?}")))
+    }
+}
+
+#[test]
+fn the_placer_sees_own_keys_and_the_defaults_of_kafkas_keys() {
+    let mut cluster = start(controller().with_placer(NamesConfigs));
+    let checked = run(&mut cluster, |tx| {
+        let topic = TopicSpec::new("books", 1, 1).with_config("search.analyzer", "german");
+        let refusal = tx.create_topic(&topic).unwrap_err().to_string();
+        assert!(refusal.contains(r#"[Some("delete"), Some("german")]"#), "{refusal}");
+        Ok(())
+    });
+    assert_eq!(checked, Ok(ErrorCode::None), "{:?}", cluster.node.errors());
+}
+
+#[test]
+fn a_new_cluster_stores_the_minimum_isr_so_that_it_overrides_each_brokers_own() {
+    let stored = |cluster: &Cluster| {
+        cluster.image().configs().cluster_config("min.insync.replicas").map(str::to_owned)
+    };
+    assert_eq!(stored(&start(controller())).as_deref(), Some("1"));
+
+    let two = NonZeroU16::new(2).unwrap();
+    let mut cluster = start(controller().with_min_insync_replicas(two));
+    cluster.node.fail_over_to(controller());
+    assert_eq!(stored(&cluster).as_deref(), Some("2"));
+}
+
+#[test]
+fn a_log_with_shards_or_with_a_level_of_a_newer_version_is_refused() {
+    assert!(controller().check_state(start(controller()).node.state(), true).is_ok());
+
+    for (feature, level) in [(Features::TABLES, 1), (Features::ELR, 99)] {
+        let mut state = start(controller()).node.state().clone();
+        let record = ExtendedRecord::Kafka(feature_level_record(feature, level));
+        ExtendedController::<Notes>::apply(&mut state, &record, Offset(1_000)).unwrap();
+        assert!(controller().check_state(&state, true).is_err(), "{feature}");
+    }
+}
+
+#[test]
+fn an_extension_can_fill_its_batch_exactly() {
+    let mut cluster = start(controller());
+    let filled = run(&mut cluster, |tx| {
+        while tx.remaining_records() > 0 {
+            tx.push("note")?;
+        }
+        Ok(())
+    });
+    assert_eq!(filled, Ok(ErrorCode::None));
+    assert_eq!(cluster.node.state().own.len(), EngineConfig::default().max_batch_records);
 }
 
 #[test]
@@ -258,7 +334,7 @@ fn the_requests_of_operators_reach_the_managers_but_topics_stay_with_the_extensi
     let mut cluster = start(controller());
     let is_unsupported = |codes: Vec<ErrorCode>| codes.contains(&ErrorCode::UnsupportedVersion);
 
-    let requests: [Request; 8] = [
+    let requests: [Request; 7] = [
         UnregisterBrokerRequest { broker_id: 3, ..Default::default() }.into(),
         ElectLeadersRequest::default().into(),
         ElectReplicasRequest::default().into(),
@@ -266,17 +342,16 @@ fn the_requests_of_operators_reach_the_managers_but_topics_stay_with_the_extensi
         AlterPartitionReassignmentsRequest::default().into(),
         ListPartitionReassignmentsRequest::default().into(),
         ControllerRegistrationRequest { controller_id: 9, ..Default::default() }.into(),
-        UnregisterControllerRequest {
-            controller_id: cluster.node.log().node_id.0,
-            ..Default::default()
-        }
-        .into(),
     ];
     for request in requests {
         assert!(!is_unsupported(error_codes(&mut cluster, request.clone())), "{request:?}");
     }
     assert!(cluster.image().broker(NodeId(3)).is_none());
     assert!(cluster.image().controller(NodeId(9)).is_some());
+
+    let controller_id = cluster.node.log().node_id.0;
+    let itself = UnregisterControllerRequest { controller_id, ..Default::default() };
+    assert_eq!(error_codes(&mut cluster, itself), [ErrorCode::InvalidRequest]);
 
     let topics = vec![TopicSpec::new("books", 1, 1).0];
     assert!(is_unsupported(error_codes(

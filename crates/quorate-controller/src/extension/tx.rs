@@ -10,10 +10,13 @@ use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Rng, TopicId, WallTime};
 
 use super::{ControllerExtension, ExtendedController, ExtendedRecord};
-use crate::configuration::config_values::{check_length, check_topic_value};
+use crate::configuration::config_values::check_topic_value;
 use crate::manager::TopicSpec;
 use crate::replication::ReplicationControlManager;
 use crate::{ApiError, ItemError};
+
+/// The limit of a string in Kafka's records.
+const MAX_STRING_BYTES: usize = i16::MAX as usize;
 
 /// The transaction of one command or tick of a [`ControllerExtension`]. The extension sees its own
 /// changes immediately. Other readers see all of the changes or none.
@@ -52,6 +55,12 @@ impl<'a, E: ControllerExtension> ExtensionTx<'a, E> {
         self.proposal.rng()
     }
 
+    /// How many more records fit in the batch. A tick with more work than that must stop early,
+    /// because it would otherwise fail every time.
+    pub fn remaining_records(&self) -> usize {
+        self.proposal.remaining_batch_records()
+    }
+
     /// Adds one of your records, and applies it to your [state](Self::state).
     ///
     /// # Errors
@@ -61,7 +70,8 @@ impl<'a, E: ControllerExtension> ExtensionTx<'a, E> {
     }
 
     /// Creates a topic whose replicas the controller's placer chooses, and returns its id. The
-    /// default numbers of partitions and replicas are 1.
+    /// default numbers of partitions and replicas are 1. A configuration key of your own needs no
+    /// declaration here.
     ///
     /// # Errors
     /// If the name is taken or invalid, there are too few brokers, or the placer refuses. Also for
@@ -73,12 +83,18 @@ impl<'a, E: ControllerExtension> ExtensionTx<'a, E> {
         self.replication().create_topic(&mut self.proposal, &topic.0)
     }
 
-    /// Adds partitions until the topic has `total` partitions.
+    /// Adds partitions until the topic has `total` partitions. Does nothing if the topic already
+    /// has that many.
     ///
     /// # Errors
-    /// If the topic does not exist or has that many partitions already, there are too few brokers,
+    /// If the topic does not exist or has more partitions, there are too few brokers,
     /// or the placer refuses.
     pub fn add_partitions(&mut self, topic: &str, total: i32) -> Result<(), ItemError> {
+        let count = self.image().topics().by_name(topic).map(|topic| topic.partition_count());
+        if count.is_some_and(|count| usize::try_from(total) == Ok(count)) {
+            return Ok(());
+        }
+
         let name = topic.to_owned();
         let request =
             CreatePartitionsTopic { name, count: total, assignments: None, ..Default::default() };
@@ -86,11 +102,13 @@ impl<'a, E: ControllerExtension> ExtensionTx<'a, E> {
     }
 
     /// Sets a configuration of a topic, or deletes it if there is no value. A key of your own needs
-    /// no declaration, and the placer can read it.
+    /// no declaration, and the placer can read it. So a misspelled key is stored too, and each
+    /// value is validated alone: check the keys and their combinations before you pass on a
+    /// client's input.
     ///
     /// # Errors
     /// If the topic does not exist, or the value is invalid for one of Kafka's keys. Also for the
-    /// key that turns partitions into shards.
+    /// key that turns partitions into shards, an empty key, and a text of more than 32,767 bytes.
     pub fn set_topic_config(
         &mut self,
         topic: &str,
@@ -139,11 +157,15 @@ impl<'a, E: ControllerExtension> ExtensionTx<'a, E> {
         self.replication().elect_in_sync_replica(&mut self.proposal, id, leader)
     }
 
-    /// Deletes a topic with its partitions and its configuration.
+    /// Deletes a topic with its partitions and its configuration. Does nothing if the topic does
+    /// not exist.
     ///
     /// # Errors
-    /// If the topic does not exist.
+    /// If the batch is full.
     pub fn delete_topic(&mut self, topic: TopicId) -> Result<(), ItemError> {
+        if self.image().topics().by_id(topic).is_none() {
+            return Ok(());
+        }
         self.replication().delete_topic(&mut self.proposal, topic)
     }
 
@@ -159,8 +181,17 @@ impl<'a, E: ControllerExtension> ExtensionTx<'a, E> {
             return Err(ApiError::new(ErrorCode::InvalidConfig, message));
         }
 
+        // The user's log may accept a longer text, but then no snapshot of the image could be
+        // written.
+        if key.is_empty() || key.len().max(value.map_or(0, str::len)) > MAX_STRING_BYTES {
+            let message = format!(
+                "A configuration needs a key, and its key and its value can each have at most \
+                 {MAX_STRING_BYTES} bytes."
+            );
+            return Err(ApiError::new(ErrorCode::InvalidConfig, message));
+        }
+
         let Some(value) = value else { return Ok(()) };
-        check_length(value)?;
         check_topic_value(key, self.controller.config.plugins.topic_config_keys().get(key), value)
     }
 }

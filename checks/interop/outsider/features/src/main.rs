@@ -16,7 +16,6 @@ fn readme_placer() {
 #[cfg(feature = "conformance")]
 mod conformance {
     use quorate::broker::replicas::conformance::{ReplicaLogSuite, check_replica_storage};
-    use quorate::controller::conformance as _;
     use quorate::engine::conformance as _;
     use quorate::placement::balancer::conformance as _;
     use quorate::placement::conformance::PlacerSuite;

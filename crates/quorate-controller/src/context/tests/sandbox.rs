@@ -176,6 +176,15 @@ impl ControllerContext for SandboxController {
         let rules = TopicRules::from_image(image, topic);
         if violates(MinIsrOfBrokers) { TopicRules { min_isr: 2, ..rules } } else { rules }
     }
+
+    fn effective_topic_config(
+        &self,
+        _: &MetadataImage,
+        _: &str,
+        own: Option<&str>,
+    ) -> Option<String> {
+        own.map(str::to_owned)
+    }
 }
 
 impl ReplicatedState for SandboxController {
