@@ -1,5 +1,5 @@
 //! The four crates together, as the control plane of a search engine: three controllers and four
-//! brokers in one thread. Read `search.rs` first; `docs/controller.md` explains the rest.
+//! brokers in one thread. Read `search.rs` first; `docs/driver.md` explains the rest.
 //!
 //! `cargo run --example composed`, `cargo test --example composed`
 

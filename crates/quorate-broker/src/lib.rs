@@ -8,7 +8,7 @@
 //! # Example
 //!
 //! A [`Broker`] registers with a controller in the same thread, and sends heartbeats until it is
-//! running. The guide `docs/controller.md` adds a replicated log, partitions and a shutdown.
+//! running. The guide `docs/driver.md` adds a replicated log, partitions and a shutdown.
 //!
 //! ```
 //! use std::time::Duration;

@@ -6,7 +6,7 @@
 //!
 //! The controller does no I/O. `RaftController` (feature `raft`) runs it on `quorate-raft`, with
 //! your own transport and storage. `quorate-engine` has `Engine` for any other log, and
-//! `SingleNode` for tests. `docs/controller.md` and `examples/composed` show a whole cluster.
+//! `SingleNode` for tests. `docs/driver.md` and `examples/composed` show a whole cluster.
 //!
 //! # Example
 //!

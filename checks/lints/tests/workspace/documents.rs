@@ -404,10 +404,11 @@ fn the_guide_to_placers_quotes_its_example() {
 }
 
 #[test]
-fn the_guide_to_controllers_quotes_its_example() {
+fn the_guides_to_controllers_and_drivers_quote_their_example() {
     let mut files = tree::rust_files(&tree::root().join("examples/composed"));
     files.push("examples/tests/examples/composed.rs".into());
     assert_quotes("docs/controller.md", &files);
+    assert_quotes("docs/driver.md", &files);
 
     let example = tree::read(&tree::root().join("examples/composed/search.rs"));
     let (_header, code) = example.split_once("\n\n").unwrap();
