@@ -28,6 +28,16 @@ fn dependencies(manifest: &str) -> BTreeSet<String> {
     names
 }
 
+/// The dev-dependencies that a published crate keeps. Cargo drops those that have only a path.
+fn published_dev_dependencies(manifest: &str) -> BTreeSet<String> {
+    let manifest: toml::Table = manifest.parse().expect("a manifest is TOML");
+    let section = manifest.get("dev-dependencies").and_then(toml::Value::as_table);
+    let has_only_path =
+        |value: &toml::Value| value.get("path").is_some() && value.get("version").is_none();
+    let kept = section.into_iter().flatten().filter(|(_, value)| !has_only_path(value));
+    kept.map(|(name, _)| name.clone()).collect()
+}
+
 /// Whether a dependency is only used with a feature.
 fn is_optional(manifest: &str, dependency: &str) -> bool {
     let manifest: toml::Table = manifest.parse().expect("a manifest is TOML");
@@ -103,6 +113,29 @@ fn dependencies_equal_the_architecture_document() {
         "\n{}\nThe allowed dependencies are in the table of docs/architecture.md; adding one is a \
          decision about the architecture.",
         wrong.join("\n")
+    );
+}
+
+#[test]
+fn the_crates_have_an_order_in_which_they_can_be_published() {
+    let mut unpublished = Dependencies::new();
+    for (name, path) in tree::crates() {
+        let manifest = tree::read(&path.join("Cargo.toml"));
+        let needed = &dependencies(&manifest) | &published_dev_dependencies(&manifest);
+        unpublished.insert(name, needed);
+    }
+
+    while let Some((name, _)) = unpublished
+        .iter()
+        .find(|(_, needed)| needed.iter().all(|other| !unpublished.contains_key(other)))
+    {
+        unpublished.remove(&name.clone());
+    }
+    assert!(
+        unpublished.is_empty(),
+        "{:?} are in a cycle of dependencies, or depend on one. Give the dev-dependency that closes \
+         the cycle only a path, instead of `workspace = true`.",
+        unpublished.keys()
     );
 }
 
