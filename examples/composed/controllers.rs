@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::mem;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use quorate_controller::{
@@ -17,7 +18,7 @@ use crate::cluster::CallId;
 use crate::search;
 
 /// This is tiny, so that a short run has snapshots. A real program keeps the default.
-const MAX_BYTES_BETWEEN_SNAPSHOTS: u64 = 1_000;
+const MAX_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(5);
 
 pub struct Controllers {
     /// The Raft nodes, with a network and disks in memory.
@@ -52,7 +53,7 @@ impl Controllers {
         self.quorum.restart(node);
 
         let mut limits = RaftControllerConfig::default();
-        limits.max_bytes_between_snapshots = MAX_BYTES_BETWEEN_SNAPSHOTS;
+        limits.max_snapshot_interval = MAX_SNAPSHOT_INTERVAL;
         let controller = QuorumController::new(search::CLUSTER_ID, search::config());
         self.nodes.insert(node, RaftController::new(controller, limits, self.rng.fork()));
     }
