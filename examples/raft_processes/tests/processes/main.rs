@@ -73,6 +73,13 @@ impl Test {
         Ok(self.cluster.controllers[0])
     }
 
+    /// Creates so many databases that the controllers delete the present records. That takes two
+    /// snapshots, and each waits for the log to grow by the size of the previous snapshot, so the
+    /// metadata must grow more than fourfold. Returns the active controller.
+    async fn outgrow_the_log(&mut self) -> Result<i32> {
+        self.create(6 * self.created).await
+    }
+
     /// Restarts a broker. Returns its first image, which must have all acknowledged databases.
     async fn restart_broker(&mut self, id: i32) -> Result<String> {
         self.cluster.start_nodes([id])?;
@@ -171,7 +178,7 @@ async fn slow_a_frozen_leader_is_replaced_and_catches_up_from_a_snapshot() -> Re
     let mut test = Test::start().await?;
     let frozen = test.create(1).await?;
     test.signal(frozen, "STOP");
-    let successor = test.create(30).await?;
+    let successor = test.outgrow_the_log().await?;
 
     test.signal(frozen, "CONT");
     test.cluster.processes.wait_for_line(frozen, "loading snapshot").await?;
@@ -194,7 +201,7 @@ async fn slow_a_new_voter_joins_from_a_snapshot_and_counts_for_the_majority() ->
     test.cluster.processes.wait_for_line(4, "4 voters").await?;
 
     // After these records, only the snapshots name the new voter.
-    test.create(25).await?;
+    test.outgrow_the_log().await?;
     test.cluster.processes.kill(1);
     test.cluster.controllers.retain(|id| *id != 1);
     test.create(3).await?;
