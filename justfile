@@ -28,7 +28,7 @@ check +names:
 
 # Format the Rust and the Python code.
 fmt:
-    cargo fmt --all && .ci/scripts --format
+    .ci/format && .ci/scripts --format
 
 # Check the Python code with ruff, and the shell scripts with ShellCheck.
 scripts:

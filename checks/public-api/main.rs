@@ -162,7 +162,8 @@ fn unimportable_types(workspace: &Workspace, name: &str) -> BTreeSet<String> {
             "quorate_service" => false,
             _ => !COMPANION_CRATES.contains(&other),
         };
-        let parts = workspace.0.iter().filter(|(other, part)| !part.is_internal && is_available(other));
+        let parts =
+            workspace.0.iter().filter(|(other, part)| !part.is_internal && is_available(other));
         importable.extend(parts.flat_map(|(part, _)| workspace.exports(part)));
     }
     let paths = HashSet::<_>::from_iter(importable.iter().filter_map(|item| workspace.path(*item)));

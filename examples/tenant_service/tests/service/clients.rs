@@ -100,7 +100,8 @@ impl Clients {
             .args(["run", "-buildvcs=false", "."])
             .args([&path, &path.with_extension("html")])
             .current_dir(
-                Path::new(env!("CARGO_MANIFEST_DIR")).join("../../checks/interop/linearizability/checker"),
+                Path::new(env!("CARGO_MANIFEST_DIR"))
+                    .join("../../checks/interop/linearizability/checker"),
             )
             .output()
             .expect("Go is installed");
