@@ -173,13 +173,8 @@ impl FaultTest {
         let frozen = self.cluster.brokers.remove(&11).context("no such broker")?;
         self.changes.push(Change::CreateIndex("missed".into()));
 
-        for second in 0..60 {
-            // A leader that has sent a snapshot keeps the later records for 30 s after each fetch
-            // of old records. Late fetches could extend that to ten minutes.
-            self.network.is_lossy = second < 10;
+        for _ in 0..60 {
             self.run_for(SECOND)?;
-            self.network.is_lossy = true;
-
             let quorum = &self.cluster.controllers.quorum;
             let mut running = VOTERS.iter().filter_map(|node| quorum.raft(*node));
             if running.all(|raft| raft.log_start() > end) {

@@ -14,7 +14,7 @@ use quorate_types::{Epoch, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoc
 use super::identity::ELECTION_STATE;
 use super::snapshot::{SNAPSHOT, Snapshot};
 use super::{RaftPayload, RaftStorage, RaftStorageError, StorageIdentity, Survivors, failed};
-use crate::rpc::{FetchResult, FetchSnapshotResponse, PeerResponse, Response};
+use crate::rpc::{FetchResponse, FetchResult, FetchSnapshotResponse, PeerResponse, Response};
 use crate::{
     Config, DiskOp, DiskSeq, ElectionState, LogSummary, PersistentState, PersistentStateError,
     Raft, RaftBatch, RaftInput, RaftOutput, RequestId,
@@ -24,7 +24,8 @@ use crate::{
 const BATCH_HEADER_BYTES: usize = 128;
 const CONTROL_RECORD_BYTES: usize = 1024;
 
-/// A follower that has been silent for this long no longer holds back the deletion of records.
+/// How long a transfer still holds back the deletion of records after its follower has caught up or
+/// fallen silent.
 const TRANSFER_IDLE_TIME: Duration = Duration::from_secs(30);
 
 /// A follower that is too slow ever to catch up must not fill the disk.
@@ -90,6 +91,8 @@ struct Transfer {
     snapshot: Arc<Snapshot>,
     offered_at: MonoTime,
     used_at: MonoTime,
+    /// The end of the log at `used_at`. A follower that fetches from a later offset has caught up.
+    log_end: Offset,
 }
 
 /// What a state machine applies next.
@@ -314,21 +317,30 @@ impl<S: RaftStorage> StoredRaft<S> {
         body: Response,
     ) -> Result<Option<PeerResponse<S::Payload>>, RaftStorageError> {
         self.stop_on_error(|node| {
-            node.track_transfers(&body);
+            node.track_snapshot_transfer(&body);
 
             // Since Raft has decided, a later leader or a snapshot may have replaced the records.
             let mut batches = Vec::new();
+            let mut wanted = None;
             if let Response::Fetch(fetch) = &body
                 && let FetchResult::Records(range) = &fetch.body
                 && fetch.leadership.epoch == node.raft.epoch()
                 && range.start >= node.log_start
             {
                 batches = node.read_for_follower(range.clone(), fetch.max_bytes.into())?;
+                wanted = Some(range.clone());
             }
 
             let response = body.into_peer_response(|_| batches, |chunk| node.read_chunk(chunk));
-            if let Some(end) = response.as_ref().and_then(PeerResponse::records_end) {
+            if let Some(wanted) = wanted
+                && let Some(end) = response.as_ref().and_then(PeerResponse::records_end)
+            {
                 node.reports.push_back(RaftInput::RecordsSent { to, end });
+
+                let has_caught_up = wanted.start >= node.snapshot.id.offset && end >= wanted.end;
+                if !has_caught_up {
+                    node.prolong_transfer(wanted.start);
+                }
             }
             Ok(response)
         })
@@ -560,26 +572,36 @@ impl<S: RaftStorage> StoredRaft<S> {
         Ok(())
     }
 
-    fn track_transfers(&mut self, response: &Response) {
-        let now = self.raft.now;
-        let latest = &self.snapshot;
-        let needed = match response {
-            Response::FetchSnapshot(chunk) => chunk.id.offset,
-            Response::Fetch(fetch) => match &fetch.body {
-                FetchResult::Snapshot(id) => id.offset,
-                FetchResult::Records(range) if range.start < latest.id.offset => range.start,
-                _ => return,
-            },
+    fn track_snapshot_transfer(&mut self, response: &Response) {
+        let id = match response {
+            Response::FetchSnapshot(chunk) => chunk.id,
+            Response::Fetch(FetchResponse { body: FetchResult::Snapshot(id), .. }) => *id,
             _ => return,
         };
 
-        if needed == latest.id.offset {
-            let transfer = Transfer { snapshot: latest.clone(), offered_at: now, used_at: now };
-            self.transfers.insert(latest.id, transfer);
-        } else if let Some((_, transfer)) =
-            self.transfers.iter_mut().rfind(|(id, _)| id.offset <= needed)
+        if id.offset == self.snapshot.id.offset {
+            let transfer = Transfer {
+                snapshot: self.snapshot.clone(),
+                offered_at: self.raft.now,
+                used_at: self.raft.now,
+                log_end: self.raft.log_end(),
+            };
+            self.transfers.insert(self.snapshot.id, transfer);
+        } else {
+            self.prolong_transfer(id.offset);
+        }
+    }
+
+    /// Prolongs the transfer of the follower that needs the offset `needed`, if it has one.
+    fn prolong_transfer(&mut self, needed: Offset) {
+        // Right after each snapshot, even a healthy follower may fetch from before it. If that
+        // prolonged a transfer, frequent snapshots would delete nothing for `MAX_TRANSFER_TIME`.
+        let mut transfers = self.transfers.iter_mut();
+        if let Some((_, transfer)) =
+            transfers.rfind(|(id, transfer)| (id.offset..=transfer.log_end).contains(&needed))
         {
-            transfer.used_at = now;
+            transfer.used_at = self.raft.now;
+            transfer.log_end = self.raft.log_end();
         }
     }
 

@@ -508,6 +508,88 @@ fn a_transfer_keeps_its_records_until_it_is_idle_for_30_seconds_or_ten_minutes_o
     }
 }
 
+/// A leader that has offered a snapshot of its whole log, which ends at 9.
+fn leader_with_transfer() -> StoredRaft<Disk> {
+    let mut node = single_voter(&Disk::formatted(0, 1));
+    let offered = OffsetAndEpoch::new(9, 1);
+    node.save_snapshot(offered, b"state").unwrap();
+    node.peer_response(RequestId(0), fetch_response(1, FetchResult::Snapshot(offered))).unwrap();
+    node
+}
+
+/// Commits two batches of two records.
+fn grow_log(node: &mut StoredRaft<Disk>, seconds: u64) {
+    let now = MonoTime::ZERO + Duration::from_secs(seconds);
+    (0..2).for_each(|value| append(node, now, value));
+    while node.poll(now).unwrap().is_some() {}
+}
+
+fn save_whole_log(node: &mut StoredRaft<Disk>) {
+    node.save_snapshot(OffsetAndEpoch::new(node.raft().log_end().0, 1), b"state").unwrap();
+    drain(node).unwrap();
+}
+
+/// Responds to a fetch from `from`, and returns the offset of the follower's next fetch.
+fn fetch(node: &mut StoredRaft<Disk>, from: Offset, max_bytes: u32) -> Offset {
+    let mut body = fetch_response(1, FetchResult::Records(from..node.raft().log_end()));
+    if let Response::Fetch(fetch) = &mut body {
+        fetch.max_bytes = max_bytes;
+    }
+    let response = node.peer_response(RequestId(0), body).unwrap().unwrap();
+    response.records_end().unwrap_or_else(|| panic!("the records from {from} are deleted"))
+}
+
+#[test]
+fn a_follower_that_has_caught_up_does_not_prolong_its_transfer() {
+    let mut node = leader_with_transfer();
+    let mut offset = Offset(9);
+
+    // The follower gets all records twice between two snapshots, but fetches from before each.
+    for round in 1..=12 {
+        grow_log(&mut node, 5 * round);
+        offset = fetch(&mut node, offset, 10_000);
+        grow_log(&mut node, 5 * round);
+        save_whole_log(&mut node);
+        offset = fetch(&mut node, offset, 10_000);
+    }
+
+    let previous_snapshot = Offset(offset.0 - 8);
+    assert_eq!(node.raft().log_start(), previous_snapshot);
+}
+
+#[test]
+fn a_follower_that_has_not_caught_up_keeps_its_records() {
+    // Its first fetches come before the next snapshot, or only after it.
+    for early_fetches in 0..3 {
+        let mut node = leader_with_transfer();
+        let mut offset = Offset(9);
+        for _ in 0..early_fetches {
+            grow_log(&mut node, 0);
+            offset = fetch(&mut node, offset, 1);
+        }
+
+        // For a minute, it gets one batch while the log grows by two.
+        for round in 1..=12 {
+            grow_log(&mut node, 5 * round);
+            save_whole_log(&mut node);
+            offset = fetch(&mut node, offset, 1);
+        }
+    }
+}
+
+#[test]
+fn a_follower_whose_round_trip_outlasts_two_snapshots_keeps_its_records() {
+    let mut node = leader_with_transfer();
+    let mut offset = Offset(9);
+    for round in 1..=12 {
+        for _ in 0..2 {
+            grow_log(&mut node, 5 * round);
+            save_whole_log(&mut node);
+        }
+        offset = fetch(&mut node, offset, 10_000);
+    }
+}
+
 /// A node with the records 0..13 of epoch 1, which has just learned that node 1 leads epoch 3.
 fn new_follower(disk: &Disk) -> StoredRaft<Disk> {
     drain(&mut follow(disk, 1)).unwrap();
