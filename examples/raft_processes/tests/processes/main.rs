@@ -200,10 +200,18 @@ async fn slow_a_new_voter_joins_from_a_snapshot_and_counts_for_the_majority() ->
     test.cluster.processes.wait_for_line(4, "loading snapshot").await?;
     test.cluster.processes.wait_for_line(4, "4 voters").await?;
 
-    // After these records, only the snapshots name the new voter.
+    // The frozen node needs a snapshot only if the leader has deleted the record that added the new
+    // voter. From then on, only the snapshots name that voter.
+    let frozen = test.create(1).await?;
+    test.signal(frozen, "STOP");
     test.outgrow_the_log().await?;
-    test.cluster.processes.kill(1);
-    test.cluster.controllers.retain(|id| *id != 1);
+    test.signal(frozen, "CONT");
+    test.cluster.processes.wait_for_line(frozen, "loading snapshot").await?;
+
+    // Now every commit needs the new voter, and the node that has installed the snapshot.
+    let killed = if frozen == 1 { 2 } else { 1 };
+    test.cluster.processes.kill(killed);
+    test.cluster.controllers.retain(|id| *id != killed);
     test.create(3).await?;
     test.kill_and_restart_all().await
 }
