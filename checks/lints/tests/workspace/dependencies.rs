@@ -10,32 +10,36 @@ type Dependencies = BTreeMap<String, BTreeSet<String>>;
 /// The line before the table of allowed dependencies.
 const TABLE_MARKER: &str = "<!-- allowed edges -->";
 
-/// The dependencies of a crate without dev-dependencies.
-fn dependencies(manifest: &str) -> BTreeSet<String> {
+/// The entries of these sections of a manifest, for all targets, with the names of their packages.
+fn entries(manifest: &str, kinds: &[&str]) -> Vec<(String, toml::Value)> {
     let manifest: toml::Table = manifest.parse().expect("a manifest is TOML");
     let targets = manifest.get("target").and_then(toml::Value::as_table);
     let mut tables = vec![&manifest];
     tables.extend(
         targets.into_iter().flat_map(|targets| targets.values()).filter_map(toml::Value::as_table),
     );
-    let kinds = ["dependencies", "build-dependencies"];
+
     let sections = tables.iter().flat_map(|table| kinds.iter().filter_map(|kind| table.get(*kind)));
-    let mut names = BTreeSet::new();
+    let mut entries = Vec::new();
     for (key, value) in sections.filter_map(toml::Value::as_table).flatten() {
         let renamed = value.get("package").and_then(toml::Value::as_str);
-        names.insert(renamed.unwrap_or(key).to_owned());
+        entries.push((renamed.unwrap_or(key).to_owned(), value.clone()));
     }
-    names
+    entries
+}
+
+/// The dependencies of a crate without dev-dependencies.
+fn dependencies(manifest: &str) -> BTreeSet<String> {
+    let entries = entries(manifest, &["dependencies", "build-dependencies"]);
+    entries.into_iter().map(|(name, _)| name).collect()
 }
 
 /// The dev-dependencies that a published crate keeps. Cargo drops those that have only a path.
 fn published_dev_dependencies(manifest: &str) -> BTreeSet<String> {
-    let manifest: toml::Table = manifest.parse().expect("a manifest is TOML");
-    let section = manifest.get("dev-dependencies").and_then(toml::Value::as_table);
     let has_only_path =
         |value: &toml::Value| value.get("path").is_some() && value.get("version").is_none();
-    let kept = section.into_iter().flatten().filter(|(_, value)| !has_only_path(value));
-    kept.map(|(name, _)| name.clone()).collect()
+    let entries = entries(manifest, &["dev-dependencies"]);
+    entries.into_iter().filter(|(_, value)| !has_only_path(value)).map(|(name, _)| name).collect()
 }
 
 /// Whether a dependency is only used with a feature.
