@@ -5,6 +5,7 @@
 
 #[path = "../../composed/broker.rs"]
 mod broker;
+#[expect(dead_code, reason = "this example adds no broker")]
 #[path = "../../composed/cluster.rs"]
 mod cluster;
 mod controllers;
