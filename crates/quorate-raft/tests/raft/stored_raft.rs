@@ -590,6 +590,56 @@ fn a_follower_whose_round_trip_outlasts_two_snapshots_keeps_its_records() {
     }
 }
 
+#[test]
+fn a_follower_does_not_prolong_the_older_transfer_of_a_silent_follower() {
+    let mut node = leader_with_transfer();
+
+    // The first follower's last fetch leaves it behind the snapshot for the second follower.
+    grow_log(&mut node, 0);
+    save_whole_log(&mut node);
+    fetch(&mut node, Offset(9), 1);
+    let offered = OffsetAndEpoch::new(13, 1);
+    node.peer_response(RequestId(0), fetch_response(1, FetchResult::Snapshot(offered))).unwrap();
+
+    let mut offset = offered.offset;
+    for round in 1..=12 {
+        grow_log(&mut node, 5 * round);
+        save_whole_log(&mut node);
+        offset = fetch(&mut node, offset, 1);
+    }
+    assert_eq!(node.raft().log_start(), offered.offset);
+}
+
+/// Raft still knows the previous snapshot, whose bytes are gone. Without an error, the follower
+/// would ask for the same chunk until the next snapshot.
+#[test]
+fn a_follower_that_resumes_an_expired_transfer_learns_that_the_snapshot_is_gone() {
+    for (silent_seconds, expected) in [(29, ErrorCode::None), (30, ErrorCode::SnapshotNotFound)] {
+        let mut node = leader_with_transfer();
+        grow_log(&mut node, silent_seconds);
+        save_whole_log(&mut node);
+
+        let now = MonoTime::ZERO + Duration::from_secs(silent_seconds);
+        let body = Request::FetchSnapshot(rpc::FetchSnapshotRequest {
+            replica: None,
+            epoch: Epoch(1),
+            id: OffsetAndEpoch::new(9, 1),
+            position: 1,
+            max_bytes: 1,
+        });
+        node.raft_mut().handle(now, RaftInput::Request { from: RequestId(1), body });
+
+        let Some(RaftOutput::SendResponse { to, body }) = node.poll(now).unwrap() else {
+            panic!("the leader does not respond");
+        };
+        let Some(rpc::PeerResponse::FetchSnapshot(chunk)) = node.peer_response(to, body).unwrap()
+        else {
+            panic!("the response is not for FetchSnapshot");
+        };
+        assert_eq!(chunk.error, expected, "after {silent_seconds} s");
+    }
+}
+
 /// A node with the records 0..13 of epoch 1, which has just learned that node 1 leads epoch 3.
 fn new_follower(disk: &Disk) -> StoredRaft<Disk> {
     drain(&mut follow(disk, 1)).unwrap();
