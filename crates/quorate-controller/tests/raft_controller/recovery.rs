@@ -10,21 +10,29 @@ use quorate_broker::replicas::{
 };
 use quorate_broker::{Broker, BrokerInput, BrokerOutput};
 use quorate_controller::{RecoveryError, recover_cluster};
+use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_metadata::{Delta, Loader, MetadataImage, PartitionId, decode_snapshot};
+use quorate_protocol::extensions::{Extension, ShardReports, WorkerRegistration};
 use quorate_protocol::messages::alter_partition::{
     BrokerState, RequestPartitionData, RequestTopicData,
 };
 use quorate_protocol::messages::alter_partition_reassignments::{
     ReassignablePartition, ReassignableTopic,
 };
-use quorate_protocol::messages::{AlterPartitionReassignmentsRequest, AlterPartitionRequest};
+use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
+use quorate_protocol::messages::{
+    AlterPartitionReassignmentsRequest, AlterPartitionRequest, CreateTopicsRequest,
+};
 use quorate_protocol::records::VersionedRecord;
 use quorate_raft::{CommittedData, RaftStorage, RaftStorageError, StoredRaft, SurvivorsError};
 use quorate_types::{IncarnationId, NodeId, Offset, Rng, WallTime};
 
 use crate::cluster::{Cluster, VALUES, put_request, raft_config};
 use crate::disk::Disk;
-use crate::{add_broker, call, create_topic, error_codes, heartbeat, put, run_for, standby, start};
+use crate::{
+    add_broker, call, create_topic, error_codes, heartbeat, put, registration, run_for, standby,
+    start,
+};
 
 fn disk(cluster: &Cluster, id: NodeId) -> Disk {
     cluster.disks[&id].1.clone()
@@ -90,6 +98,64 @@ fn the_report_names_missing_brokers_and_the_repair_stays_off() {
 
     start(&mut cluster);
     assert_eq!(image(&cluster).balancer_settings().replace_after, None);
+}
+
+#[test]
+fn a_shard_loses_its_owner_and_gets_no_other_until_the_old_lease_has_ended() {
+    let mut cluster = Cluster::format(1);
+    let active = start(&mut cluster);
+    add_worker(&mut cluster, active, 21);
+    create_shard(&mut cluster, active);
+    let owner = |cluster: &Cluster| image(cluster).shard_phase("shards", 0).unwrap().owner();
+    keep_alive(&mut cluster, active, 21, 3);
+    assert_eq!(owner(&cluster), Some(NodeId(21)));
+
+    let recovered_at = cluster.now;
+    cluster.recover(&mut [disk(&cluster, active)]).unwrap();
+    let active = start(&mut cluster);
+    assert_eq!(owner(&cluster), None);
+    assert!(image(&cluster).broker(NodeId(21)).is_none());
+
+    // The old worker may serve the shard for a whole session.
+    let lease_end = recovered_at + cluster.config.broker_session_timeout;
+    add_worker(&mut cluster, active, 22);
+    while cluster.now < lease_end {
+        assert_eq!(owner(&cluster), None);
+        keep_alive(&mut cluster, active, 22, 1);
+    }
+    keep_alive(&mut cluster, active, 22, 10);
+    assert_eq!(owner(&cluster), Some(NodeId(22)));
+}
+
+fn add_worker(cluster: &mut Cluster, active: NodeId, id: i32) {
+    let mut request = registration(cluster, id);
+    request.log_dirs.clear();
+    WorkerRegistration { has_lease: true, ..Default::default() }.add_to(&mut request.unknown_tags);
+    assert_eq!(error_codes(call(cluster, active, request)), []);
+}
+
+/// Creates the topic `shards`, with one shard.
+fn create_shard(cluster: &mut Cluster, active: NodeId) {
+    let (name, value) = (SINGLE_OWNER_CONFIG.into(), Some("true".into()));
+    let topic = CreatableTopic {
+        name: "shards".into(),
+        num_partitions: 1,
+        replication_factor: 1,
+        configs: vec![CreatableTopicConfig { name, value, ..Default::default() }],
+        ..Default::default()
+    };
+    let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
+    assert_eq!(error_codes(call(cluster, active, request)), []);
+}
+
+/// Sends a heartbeat of worker `id` in each second.
+fn keep_alive(cluster: &mut Cluster, active: NodeId, id: i32, seconds: u64) {
+    for _ in 0..seconds {
+        let mut request = heartbeat(cluster, active, id);
+        ShardReports::default().add_to(&mut request.unknown_tags);
+        assert_eq!(error_codes(call(cluster, active, request)), []);
+        run_for(cluster, 1).unwrap();
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The cluster loses two of its three controllers, and is recovered from the other nodes.
 
-use std::fs;
 use std::process::Command;
+use std::{fs, mem};
 
 use anyhow::{Result, ensure};
 use raft_processes::encoding::{decode, encode};
@@ -99,6 +99,29 @@ async fn slow_killed_brokers_are_elected_after_the_recovery_and_an_old_node_stay
     processes.running.insert(4, Process(old));
 
     processes.wait_for_line(4, &format!("belongs to the cluster {}", processes.cluster_id)).await?;
+    test.create(1).await.map(drop)
+}
+
+#[tokio::test]
+#[ignore = "slow, so CI runs it"]
+async fn slow_a_cluster_is_recovered_although_all_nodes_have_new_addresses() -> Result<()> {
+    let mut test = lose_majority().await?;
+    test.stop(&BROKERS).await?;
+
+    // Only the ports of this second cluster are used. The old ports stay reserved and silent.
+    let old = mem::replace(&mut test.cluster.processes, Processes::create(FAILOVER)?);
+    let new = &test.cluster.processes;
+    assert_ne!(old.address(1), new.address(1));
+    fs::remove_dir_all(new.directory(1))?;
+    for id in BROKERS.into_iter().chain([3]) {
+        fs::rename(old.directory(id), new.directory(id))?;
+    }
+
+    let logs = recover(&mut test).await?;
+    assert!(!logs.contains(UNCLEAN_ELECTION), "{logs}");
+
+    // The other voters must find each other at their new addresses too.
+    test.cluster.processes.kill(1);
     test.create(1).await.map(drop)
 }
 
