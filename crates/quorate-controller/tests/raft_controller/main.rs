@@ -3,6 +3,7 @@
 mod backlog;
 mod cluster;
 mod disk;
+mod extension;
 mod faults;
 mod recovery;
 
