@@ -137,15 +137,29 @@ class LostDisksSuite:
         os.mkfifo(checkpoint)
         metadata = MetadataLog(self.quorum.node.metadata_dir, self.admin.schemas)
         metadata.read()
-        self.brokers[COMPLETE].server.start().wait_for("Successfully registered", 90)
-        self.start_brokers(LEADER)
+        loading = self.brokers[COMPLETE].server.start()
+        loading.wait_for("Successfully registered", 90)
 
         # The broker was never unfenced, so a record that fences it proves that its heartbeats have ended.
         def has_lost_session():
             changes = (fields for name, _, fields in metadata.read() if name == "BrokerRegistrationChangeRecord")
             return any(change["brokerId"] == COMPLETE and change.get("fenced") == 1 for change in changes)
 
+        # A stock broker's heartbeats usually end when it has caught up, but that depends on a race within its start.
+        # If they go on, freeze the broker for one session. The new disk then starts afterwards, because the
+        # controller does not await a broker that has been completely silent.
+        time.sleep(2)
+        log = loading.text()
+        is_heartbeating = "from STARTING to RECOVERY" not in log or "The broker is in RECOVERY" in log
+        if is_heartbeating:
+            loading.pause()
+        else:
+            self.start_brokers(LEADER)
         wait_until(has_lost_session, SESSION_SECONDS + 10, "end of the loading broker's session")
+        if is_heartbeating:
+            loading.resume()
+            self.start_brokers(LEADER)
+
         metadata.close()
         time.sleep(SESSION_SECONDS + 3)
         self.quorum.node.server.kill()
