@@ -29,6 +29,8 @@ pub struct PartitionLog {
     path: PathBuf,
     /// The first append creates the file, so an empty partition costs no file descriptor.
     file: Option<Arc<dyn VfsFile>>,
+    /// Whether this process has made the file's entry in its directory durable.
+    is_name_synced: bool,
     summary: Summary,
 }
 
@@ -130,7 +132,15 @@ impl ReplicaLog for PartitionLog {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.file.as_ref().map_or(Ok(()), |file| file.sync())
+        let Some(file) = &self.file else { return Ok(()) };
+        file.sync()?;
+
+        // A power failure could otherwise remove the whole file.
+        if let Some(directory) = self.path.parent().filter(|_| !self.is_name_synced) {
+            self.files.sync_dir(directory).map_err(explain_open_error)?;
+            self.is_name_synced = true;
+        }
+        Ok(())
     }
 
     /// This broker never compacts, but it may copy a compacted log from an Apache Kafka leader.
@@ -149,7 +159,8 @@ impl PartitionLog {
         path: PathBuf,
         was_closed_cleanly: bool,
     ) -> io::Result<PartitionLog> {
-        let mut log = PartitionLog { files, path, file: None, summary: Summary::default() };
+        let summary = Summary::default();
+        let mut log = PartitionLog { files, path, file: None, is_name_synced: false, summary };
         let length = match log.files.open(&log.path, OpenMode::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(log),
             opened => opened?.len()?,

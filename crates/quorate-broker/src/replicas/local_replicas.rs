@@ -735,6 +735,7 @@ impl LocalReplicas {
             follower: self.broker,
             follower_epoch: epoch,
             is_in_isr,
+            is_being_added: partition.adding.contains(&self.broker),
         })
     }
 

@@ -99,6 +99,8 @@ pub enum Unapplied {
 ///    longer knows the earlier epochs (KAFKA-12996).
 /// 8. The follower never truncates past its checkpoint or its start, because it could not rebuild
 ///    its state. It installs a snapshot instead, and acknowledges nothing until then.
+/// 9. A replica that a reassignment adds syncs before each fetch that could add it to the ISR. The
+///    old replica is deleted then, so a power failure could otherwise cost entries of any age.
 ///
 /// [`PartitionIsr`](super::PartitionIsr) has the rules for the ISR and the high watermark.
 #[derive(Debug)]
@@ -118,6 +120,8 @@ pub struct PartitionReplica<L> {
     released_end: Offset,
     /// The number of snapshots that this follower has installed since it last caught up.
     install_count: u64,
+    /// The end of the log at the last sync of rule 9.
+    synced_end: LogPosition,
     has_failed: bool,
     is_closed: bool,
     /// The error of the last fetch, so that a lasting error is logged only once.
@@ -145,6 +149,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             sent_high_watermarks: BTreeMap::new(),
             released_end: Offset::ZERO,
             install_count: 0,
+            synced_end: LogPosition::default(),
             has_failed: false,
             is_closed: false,
             fetch_error: None,
@@ -195,6 +200,9 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         if let ReplicaRole::Leader(isr) = &self.role {
             isr.start(self.log.end(), self.high_watermark);
         }
+
+        // An earlier process or an earlier leader may have left a complete log that is not synced.
+        let _ = self.sync_before_joining();
     }
 
     /// Stops leading and following, and syncs the log. From now on every method that would read or
@@ -745,7 +753,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         self.high_watermark = position.offset;
         self.install_count += 1;
         self.fetch_error = None;
-        Ok(())
+        self.sync_before_joining()
     }
 
     /// Returns the position of a snapshot, if the replica needs one.
@@ -812,12 +820,33 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         self.call_log(|log| log.checked_append(&entries))?;
         if end >= high_watermark {
             self.install_count = 0;
+            self.sync_before_joining()?;
         }
 
         // Rule 5.
         let high_watermark = high_watermark.min(self.log.end()).max(self.high_watermark);
         self.high_watermark = high_watermark;
         self.call_log(|log| log.check_bounds(high_watermark))
+    }
+
+    /// Rule 9.
+    fn sync_before_joining(&mut self) -> Result<(), ErrorCode> {
+        let ReplicaRole::Follower(FollowedLeader {
+            is_being_added: true, is_in_isr: false, ..
+        }) = self.role
+        else {
+            return Ok(());
+        };
+
+        // The next fetch would acknowledge the entries, so no error of this sync is temporary.
+        let synced_end = self.synced_end;
+        let mut end = synced_end;
+        self.call_log_or_fail(|log| {
+            end = LogPosition { offset: log.end(), last_epoch: log.epoch_before(log.end()) };
+            if end == synced_end { Ok(()) } else { log.sync() }
+        })?;
+        self.synced_end = end;
+        Ok(())
     }
 
     fn truncate(&mut self, mut end: Offset) -> Result<(), ErrorCode> {
@@ -835,6 +864,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         tracing::info!("{}: truncating from offset {} to {end}", self.name, self.log.end());
 
         self.high_watermark = self.high_watermark.min(end);
+        self.synced_end = LogPosition::default();
         self.call_log(|log| {
             log.truncate(end)?;
             if log.end() > end {

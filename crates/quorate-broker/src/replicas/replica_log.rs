@@ -145,7 +145,8 @@ pub trait ReplicaLog {
     /// See [the trait](Self#errors).
     fn truncate(&mut self, end: Offset) -> io::Result<()>;
 
-    /// Makes all appends and truncations durable.
+    /// Makes all appends and truncations durable. If the log is new, that includes its creation,
+    /// for example the entry of its file in the directory.
     ///
     /// # Errors
     /// See [the trait](Self#errors).

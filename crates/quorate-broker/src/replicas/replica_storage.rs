@@ -151,4 +151,8 @@ pub struct FollowedLeader {
     /// Whether this broker is in the ISR. A follower outside the ISR must keep reporting to the
     /// leader, also when there is nothing to copy.
     pub is_in_isr: bool,
+    /// Whether a reassignment is adding this replica. The old replica is deleted as soon as this
+    /// one is in the ISR, so sync the log before each fetch that could add it to the ISR.
+    /// [`PartitionReplica`](super::PartitionReplica) does that.
+    pub is_being_added: bool,
 }

@@ -77,6 +77,7 @@ pub fn assignment(
             follower: broker,
             follower_epoch: BrokerEpoch(1),
             is_in_isr: isr.contains(&broker),
+            is_being_added: false,
         }),
         None => ReplicaRole::Idle,
     };

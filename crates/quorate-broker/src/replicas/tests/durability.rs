@@ -102,6 +102,41 @@ fn a_leaders_batch_and_a_fetch_response_are_one_append_each() {
     assert_eq!([leader.log().append_count, follower.log().append_count], [1, 1]);
 }
 
+fn being_added() -> ReplicaRole {
+    let ReplicaRole::Follower(leader) = following() else { unreachable!() };
+    ReplicaRole::Follower(FollowedLeader { is_in_isr: false, is_being_added: true, ..leader })
+}
+
+#[test]
+fn a_replica_that_is_being_added_syncs_when_it_reaches_the_high_watermark() {
+    let mut leader = replica(BufferedLog::default(), leading(EPOCH));
+    drop(leader.append_all(vec!["blob".into(); 3]).unwrap());
+    let disk = Rc::default();
+    let mut copy = replica(BufferedLog::open(&disk), being_added());
+
+    let mut synced_ends = Vec::new();
+    for _ in 0..3 {
+        let (_, request) = copy.fetch_request().unwrap();
+        let entries = leader.log().read(request.offset, 1).unwrap()[..1].to_vec();
+        let result = Ok(FetchedData::Entries { entries, high_watermark: Offset(2) });
+        copy.handle_fetch_response(ReplicaFetchResponse { request, result }).unwrap();
+        synced_ends.push(disk.borrow().end().0);
+    }
+    assert_eq!(synced_ends, [0, 2, 3]);
+}
+
+#[test]
+fn a_replica_that_is_being_added_syncs_what_an_earlier_process_has_copied() {
+    for (role, synced_end) in [(being_added(), 2), (following(), 0)] {
+        let disk = Rc::default();
+        let mut reopened = BufferedLog::open(&disk);
+        reopened.append(&log(&[0, 0])).unwrap();
+
+        drop(replica(reopened, role));
+        assert_eq!(disk.borrow().end(), Offset(synced_end));
+    }
+}
+
 #[test]
 fn a_busy_log_stays_online_only_if_it_has_kept_nothing() {
     for kept in [0, 1] {

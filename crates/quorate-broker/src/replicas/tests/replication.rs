@@ -49,6 +49,7 @@ pub(super) fn following() -> ReplicaRole {
         follower: NodeId(2),
         follower_epoch: BrokerEpoch(7),
         is_in_isr: true,
+        is_being_added: false,
     })
 }
 
