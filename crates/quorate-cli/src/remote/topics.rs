@@ -274,7 +274,11 @@ fn join_ids(ids: &[i32]) -> String {
 
 fn topic_text(topic: &DescribeTopicPartitionsResponseTopic) -> String {
     let name = output::escape_invisible(topic.name.as_deref().unwrap_or_default());
-    let factor = topic.partitions.first().map_or(0, |partition| partition.replica_nodes.len());
+
+    // A partition that is moving lists its old and its new replicas, and the response does not say
+    // which partitions move.
+    let counts = topic.partitions.iter().map(|partition| partition.replica_nodes.len());
+    let factor = counts.min().unwrap_or(0);
     let head = format!(
         "{name}  id {}, {} partitions, replication factor {factor}\n",
         topic.topic_id,

@@ -311,7 +311,7 @@ fn endpoint_texts(listeners: &[RegisteredListener]) -> Vec<String> {
 }
 
 fn replication_factor(topic: Topic<'_>) -> usize {
-    topic.partition(0).map_or(0, |partition| partition.replicas.len())
+    topic.partition(0).map_or(0, |partition| partition.target_replicas().len())
 }
 
 fn leaderless_count(topic: Topic<'_>) -> usize {

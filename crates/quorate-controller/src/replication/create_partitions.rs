@@ -23,7 +23,8 @@ struct AddedPartitions {
     /// The index of the first added partition.
     start: i32,
     count: i32,
-    /// The replication factor of the topic's first partition.
+    /// The replication factor of the topic's first partition. During a reassignment that is the
+    /// size of the target, because the partition also has the replicas that are being removed.
     replication_factor: usize,
     is_single_owner: bool,
     /// The leader epoch at which each added partition starts.
@@ -172,7 +173,7 @@ fn added_partitions(
         topic: topic.id(),
         start,
         count,
-        replication_factor: if is_single_owner { 1 } else { first.replicas.len() },
+        replication_factor: if is_single_owner { 1 } else { first.target_replicas().len() },
         is_single_owner,
     })
 }
