@@ -251,18 +251,12 @@ impl<'a> PartitionChangeBuilder<'a> {
 
         let partition = self.partition;
         let acceptable = |node| active.can_lead(partition, node);
-        let recovery =
-            UncleanRecovery { active, id: self.id, partition, timeout: rules.recovery_timeout };
+        let recovery = UncleanRecovery::new(active, self.id, partition, rules.recovery_timeout);
 
         let mut elected =
             elect_leader(rules.election, candidates, acceptable, |node| active.is_marked(node));
         if elected.unclean || elected.leader.is_none() {
-            let leader = choose_unclean_leader(
-                rules.election,
-                candidates.replicas,
-                elected.leader,
-                recovery,
-            );
+            let leader = choose_unclean_leader(rules.election, candidates, recovery);
             elected = ElectionResult { leader, unclean: leader.is_some() };
         }
         if elected.leader == self.partition.leader {
@@ -276,7 +270,10 @@ impl<'a> PartitionChangeBuilder<'a> {
         debug_assert!(recovery.is_available(leader), "the unavailable replica {leader} is elected");
         debug_assert!(
             !elected.unclean
-                || matches!(rules.election, Election::Unclean | Election::Named(_))
+                || matches!(
+                    rules.election,
+                    Election::Unclean | Election::Requested | Election::Named(_)
+                )
                 || last_known == Some(leader)
                 || recovery.contains_complete_replicas(leader),
             "replica {leader} is elected uncleanly without permission"

@@ -44,7 +44,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         let mode = match request.election_type {
             0 => Election::Preferred,
-            1 => Election::Unclean,
+            1 => Election::Requested,
             other => {
                 let message = format!("Unknown election type {other}");
                 let error = ApiError::new(ErrorCode::InvalidRequest, message);
@@ -213,7 +213,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             return Err(ApiError::new(ErrorCode::UnknownTopicOrPartition, message).into());
         };
 
-        if mode == Election::Unclean && is_single_owner(proposal.image(), id.topic) {
+        if mode == Election::Requested && is_single_owner(proposal.image(), id.topic) {
             return self.shards().retry_shard(proposal, id, ShardPhase::of(&partition));
         }
 
@@ -238,7 +238,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             return Ok(());
         }
 
-        if mode == Election::Unclean
+        if mode == Election::Requested
             && let Some(message) =
                 explain_forced_wait(self.unclean_recovery(proposal, id, &partition))
         {

@@ -7,7 +7,7 @@
 //! | Mode | Tries in order |
 //! |---|---|
 //! | [`Election::Online`] | the current leader, the first valid replica, the last known leader |
-//! | [`Election::Unclean`] | the same, then the first acceptable replica |
+//! | [`Election::Unclean`], [`Election::Requested`] | the same, then the first acceptable replica |
 //! | [`Election::Preferred`] | the first replica, the current leader, the first valid one of the others, the last known leader |
 //! | [`Election::Named`] | the named replica, even if it is presumed empty |
 //!
@@ -31,6 +31,9 @@ pub(super) enum Election {
     Online,
     /// Like [`Election::Online`], but takes any acceptable replica if none is valid.
     Unclean,
+    /// An unclean election that an operator has requested. As a last resort, it also takes an
+    /// unfinished copy.
+    Requested,
     /// Moves the leadership to the first replica if that is valid.
     Preferred,
     /// Takes this replica, uncleanly if necessary, or none.
@@ -81,7 +84,7 @@ pub(super) fn elect_leader(
         Election::Preferred => {
             candidates.replicas.first().copied().filter(|node| valid(*node) && !is_marked(*node))
         }
-        Election::Online | Election::Unclean | Election::Named(_) => None,
+        Election::Online | Election::Unclean | Election::Requested | Election::Named(_) => None,
     };
     let clean =
         preferred.or(current).or_else(|| first_unmarked(candidates.replicas, valid, &is_marked));
@@ -94,39 +97,53 @@ pub(super) fn elect_leader(
         .last_known_leader
         .filter(|node| candidates.isr.is_empty() && candidates.elr.is_empty() && acceptable(*node));
     let any = || match mode {
-        Election::Unclean => first_unmarked(candidates.replicas, &acceptable, &is_marked),
+        Election::Unclean | Election::Requested => {
+            first_unmarked(candidates.replicas, &acceptable, &is_marked)
+        }
         Election::Online | Election::Preferred | Election::Named(_) => None,
     };
     let leader = last_known.or_else(any);
     ElectionResult { leader, unclean: leader.is_some() }
 }
 
-/// Chooses among `replicas`, of which none is valid. `kafka_choice` is the result of
-/// [`elect_leader`], which never accepts a replica that is presumed empty.
+/// Chooses among the `candidates`, of which none is valid.
 pub(super) fn choose_unclean_leader(
     mode: Election,
-    replicas: &[NodeId],
-    kafka_choice: Option<NodeId>,
+    candidates: LeaderCandidates<'_>,
     recovery: UncleanRecovery<'_>,
 ) -> Option<NodeId> {
+    let is_replica = |node: &NodeId| candidates.replicas.contains(node);
     if let Election::Named(node) = mode {
-        return Some(node).filter(|node| replicas.contains(node) && recovery.is_available(*node));
+        return Some(node).filter(|node| is_replica(node) && recovery.is_available(*node));
     }
 
-    let is_forced = mode == Election::Unclean;
-    let leader = match recovery.decide(is_forced) {
+    let is_forced = matches!(mode, Election::Unclean | Election::Requested);
+    let choose = |decision, may_win: &dyn Fn(NodeId) -> bool| match decision {
         RecoveryDecision::Elect(winner) => Some(winner),
         RecoveryDecision::CannotCompare => {
-            kafka_choice.or_else(|| choose_presumed_empty(is_forced, recovery))
+            // Kafka's rules never accept a replica that is presumed empty.
+            let active = recovery.active;
+            let acceptable = |node| active.can_lead(recovery.partition, node) && may_win(node);
+            let kafka = elect_leader(mode, candidates, acceptable, |node| active.is_marked(node));
+            kafka.leader.or_else(|| choose_presumed_empty(is_forced, recovery, may_win))
         }
         RecoveryDecision::WaitForCompleteReplica
         | RecoveryDecision::WaitFor(_)
         | RecoveryDecision::Diverged => None,
     };
-    leader.filter(|leader| replicas.contains(leader))
+
+    let mut leader = choose(recovery.decide(is_forced), &|node| !recovery.is_unfinished_copy(node));
+    if leader.is_none() && mode == Election::Requested {
+        leader = choose(recovery.compare_logs(is_forced), &|_| true);
+    }
+    leader.filter(is_replica)
 }
 
-fn choose_presumed_empty(is_forced: bool, recovery: UncleanRecovery<'_>) -> Option<NodeId> {
+fn choose_presumed_empty(
+    is_forced: bool,
+    recovery: UncleanRecovery<'_>,
+    may_win: impl Fn(NodeId) -> bool,
+) -> Option<NodeId> {
     // The other replicas would truncate their logs to nothing.
     if !is_forced && !recovery.replicas().all(|node| recovery.partition.is_presumed_empty(node)) {
         return None;
@@ -142,7 +159,7 @@ fn choose_presumed_empty(is_forced: bool, recovery: UncleanRecovery<'_>) -> Opti
     match recovery.last_leader() {
         Some(leader) if recovery.is_available(leader) => Some(leader),
         _ if !is_forced => None,
-        _ => recovery.replicas().find(|node| recovery.is_available(*node)),
+        _ => recovery.replicas().find(|node| recovery.is_available(*node) && may_win(*node)),
     }
 }
 

@@ -44,7 +44,7 @@ pub fn explain_missing_leader(
 
     let partition = &image.topics().partition(id).filter(|partition| partition.leader.is_none())?;
     let active = ActiveBrokers::new(image, managers, now);
-    let recovery = UncleanRecovery { active, id, partition, timeout };
+    let recovery = UncleanRecovery::new(active, id, partition, timeout);
     // Without ELR, the last leader stays in the ISR even after an operator has unregistered it.
     let is_registered = |node: &NodeId| image.broker(*node).is_some();
     let complete: Vec<NodeId> = recovery.complete_replicas().filter(is_registered).collect();
@@ -75,14 +75,22 @@ pub fn explain_missing_leader(
         (_, Some(leader)) => wait(format!("its last leader, broker {leader}")),
     };
 
-    let reason = format!("{reason} ({})", describe_replicas(recovery));
+    let mut reason = format!("{reason} ({})", describe_replicas(recovery));
+    let is_skipped =
+        |node: &NodeId| recovery.is_unfinished_copy(*node) && recovery.is_available(*node);
+    if let Some(copy) = recovery.replicas().find(is_skipped) {
+        reason += &format!(
+            "; replica {copy} is an unfinished copy, so only an operator can elect it, with \
+             `quorate topics elect`"
+        );
+    }
     Some(MissingLeader { reason, needs_operator })
 }
 
 /// Explains why a forced election has no winner yet, if that is about to change.
 pub(super) fn explain_forced_wait(recovery: UncleanRecovery<'_>) -> Option<String> {
     let has_candidate = recovery.replicas().any(|node| recovery.is_available(node));
-    let nodes = match recovery.decide(true) {
+    let nodes = match recovery.compare_logs(true) {
         RecoveryDecision::WaitFor(nodes) => nodes,
         RecoveryDecision::CannotCompare if has_candidate => {
             recovery.replicas().filter(|node| recovery.may_return_with_data(*node)).collect()

@@ -136,12 +136,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         partition: &'a Partition,
     ) -> UncleanRecovery<'a> {
         let active = ActiveBrokers::from_proposal(proposal);
-        UncleanRecovery {
-            active,
-            id,
-            partition,
-            timeout: self.controller.unclean_recovery_timeout(),
-        }
+        UncleanRecovery::new(active, id, partition, self.controller.unclean_recovery_timeout())
     }
 
     /// Elects a leader by the rules of its topic, if the partition has none. A replica that has

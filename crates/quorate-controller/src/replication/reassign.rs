@@ -28,6 +28,7 @@ use super::election::Election;
 use super::leader_and_isr::PartitionChangeCache;
 use super::multi_step_requests::{handle_each_in_steps, results_of_earlier_steps};
 use super::replica_assignment::check_replica_assignment;
+use super::unclean_recovery::{has_repair_key, is_unfinished_copy};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError};
 use crate::partitions::active_brokers::ActiveBrokers;
@@ -134,8 +135,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         // An unfinished copy goes at once, or the replicas would grow with each attempt. A member
         // of the ISR or the ELR has all committed records, so it stays until the completion.
-        let is_complete = before.is_in_isr(replaced) || before.is_in_elr(replaced);
-        if before.adding.contains(&replaced) && !is_complete {
+        if is_unfinished_copy(before, replaced) {
             removing.retain(|node| *node != replaced);
         }
 
@@ -152,6 +152,17 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             .target_assignment(replicas, removing, adding)
             .build(ActiveBrokers::from_proposal(proposal), &rules.with_election(Election::Online));
         push_partition_change(proposal, record).map(drop)
+    }
+
+    /// Completes the reassignment of a partition if it waits for no replica.
+    pub(crate) fn complete_reassignment(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        id: PartitionId,
+        partition: &Partition,
+    ) -> Result<(), EarlyReturn> {
+        let mut change = PartitionChangeBuilder::new(id, partition);
+        self.push_change(proposal, &mut PartitionChangeCache::default(), id.topic, &mut change)
     }
 
     /// Pushes the record of a reassignment, if there is one, and the election that it makes
@@ -276,7 +287,13 @@ fn change_reassignment<'a>(
         return Err(ApiError::new(ErrorCode::InvalidReplicationFactor, message));
     }
 
-    let (removing, adding) = removing_and_adding(before, target);
+    // Among the removed replicas, an election could no longer tell an unfinished copy from an older
+    // replica. Without a leader the copy stays, because it may be all that is left.
+    let (mut removing, adding) = removing_and_adding(before, target);
+    if has_repair_key(image) && before.leader.is_some() {
+        removing.retain(|node| !is_unfinished_copy(before, *node));
+    }
+
     let replicas = target.iter().chain(&removing).copied().collect();
     Ok(PartitionChangeBuilder::new(id, before).target_assignment(replicas, removing, adding))
 }

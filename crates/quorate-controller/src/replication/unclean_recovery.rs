@@ -26,11 +26,16 @@
 //! 7. **No rule waits for a replica whose reported log the winner contains.** For example, a broker
 //!    that has asked to be fenced can report for hours without being able to lead. A winner that is
 //!    presumed empty proves nothing, because it may hold only the end of its old log.
+//! 8. **An unfinished copy causes no election.** A replica that a reassignment is adding may hold
+//!    almost nothing. So the rules above must choose a winner among the older replicas first, and
+//!    the copy takes its place only with a better log. Otherwise only an operator can elect the
+//!    copy. Kafka lacks this rule, so it holds only in clusters that have the repair's key.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_metadata::__private::SelectionPosition;
+use quorate_metadata::balancing::REPLACE_AFTER_CONFIG;
 use quorate_metadata::{BrokerRegistration, MetadataImage, NodeList, Partition, PartitionId};
 use quorate_protocol::extensions::{Extension, LogReport, LogReports, WorkerRegistration};
 use quorate_protocol::messages::BrokerHeartbeatRequest;
@@ -259,6 +264,16 @@ pub(super) fn is_current_report(image: &MetadataImage, broker: NodeId, report: &
     })
 }
 
+/// Whether a reassignment is adding the replica, and it may lack committed records.
+pub(super) fn is_unfinished_copy(partition: &Partition, node: NodeId) -> bool {
+    partition.adding.contains(&node) && !partition.is_in_isr(node) && !partition.is_in_elr(node)
+}
+
+/// Whether the repair is on, or has been on and may have left copies behind.
+pub(super) fn has_repair_key(image: &MetadataImage) -> bool {
+    image.configs().cluster_config(REPLACE_AFTER_CONFIG).is_some()
+}
+
 /// What the reports of a partition allow.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RecoveryDecision {
@@ -282,11 +297,54 @@ pub(super) struct UncleanRecovery<'a> {
     pub partition: &'a Partition,
     /// The timeout of rule 3.
     pub timeout: Duration,
+    /// Whether the unfinished copies are treated as if they did not exist (rule 8).
+    ignores_copies: bool,
 }
 
 impl<'a> UncleanRecovery<'a> {
-    /// Decides an election in which no complete replica is available.
+    pub fn new(
+        active: ActiveBrokers<'a>,
+        id: PartitionId,
+        partition: &'a Partition,
+        timeout: Duration,
+    ) -> UncleanRecovery<'a> {
+        UncleanRecovery { active, id, partition, timeout, ignores_copies: false }
+    }
+
+    /// Decides an election in which no complete replica is available, by all rules.
     pub fn decide(self, is_forced: bool) -> RecoveryDecision {
+        let with_copies = self.compare_logs(is_forced);
+        if !self.replicas().any(|node| self.is_unfinished_copy(node)) {
+            return with_copies;
+        }
+
+        // Rule 8.
+        let without_copies = UncleanRecovery { ignores_copies: true, ..self };
+        match (with_copies, without_copies.compare_logs(is_forced)) {
+            (RecoveryDecision::Elect(best), RecoveryDecision::Elect(older)) => {
+                let has_same_log = self.candidate_log(best).map(LogEpochs::last_entry)
+                    == self.candidate_log(older).map(LogEpochs::last_entry);
+                RecoveryDecision::Elect(if has_same_log { older } else { best })
+            }
+
+            // A copy that cannot report must not keep the older logs from being compared.
+            (RecoveryDecision::Elect(_) | RecoveryDecision::CannotCompare, decision) => decision,
+
+            // A copy is still awaited, because it may hold records that the older replicas have
+            // lost.
+            (decision, _) => decision,
+        }
+    }
+
+    /// Whether rule 8 applies to the replica. The last leader had all records, however new it is.
+    pub fn is_unfinished_copy(self, node: NodeId) -> bool {
+        is_unfinished_copy(self.partition, node)
+            && self.last_leader() != Some(node)
+            && has_repair_key(self.active.image)
+    }
+
+    /// Rules 1 to 7.
+    pub fn compare_logs(self, is_forced: bool) -> RecoveryDecision {
         if self.partition.replicas.len() == 1 || !self.replicas().all(|node| self.can_report(node))
         {
             return RecoveryDecision::CannotCompare;
@@ -366,7 +424,8 @@ impl<'a> UncleanRecovery<'a> {
     }
 
     pub fn replicas(self) -> impl DoubleEndedIterator<Item = NodeId> {
-        self.partition.replicas.iter().copied()
+        let all = self.partition.replicas.iter().copied();
+        all.filter(move |node| !(self.ignores_copies && self.is_unfinished_copy(*node)))
     }
 
     /// Rule 1. Among equal logs, the first replica on an unmarked broker wins.

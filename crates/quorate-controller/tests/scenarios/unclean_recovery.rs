@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_controller::__private::explain_missing_leader;
 use quorate_controller::heartbeat::FenceReason;
+use quorate_metadata::balancing::REPLACE_AFTER_CONFIG;
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_metadata::{Features, PartitionId};
 use quorate_protocol::extensions::{EpochEndData, Extension, LogReport, LogReports};
@@ -20,6 +21,7 @@ use quorate_types::{DirectoryId, ErrorCode, NodeId, TopicId, Uuid};
 use self::Process::{Recovering, Reports, Stock, Trimmed, WithoutLog};
 use crate::alter_partition::assign_directory;
 use crate::cluster::{TestController, broker_directory, fixed_uuid};
+use crate::marks::set_broker_config;
 use crate::reassignment::reassign_partition;
 
 const ORDERS: [[i32; 3]; 6] = [[1, 2, 3], [1, 3, 2], [2, 1, 3], [2, 3, 1], [3, 1, 2], [3, 2, 1]];
@@ -69,6 +71,23 @@ impl Outage {
         [4, 3, 2, 1].into_iter().for_each(|broker| cluster.fence_broker(broker));
 
         // The next controller has seen no heartbeat, so each test decides which brokers report.
+        cluster.node.fail_over();
+        cluster.advance_time(10_000);
+        Outage { cluster, topic, running: BTreeMap::new() }
+    }
+
+    /// Broker 4 was to replace broker 2 of `[2, 1]` when the partition went offline. The topic
+    /// allows unclean elections, and `repair` is the value of the repair's key.
+    fn during_copy(has_elr: bool, repair: Option<&str>) -> Outage {
+        let mut cluster =
+            if has_elr { TestController::with_brokers(4) } else { TestController::without_elr(4) };
+        let topic = cluster.create_assigned_topic("t", &[&[2, 1]]);
+        cluster.fence_broker(2);
+        assert_eq!(reassign_partition(&mut cluster, "t", Some(&[4, 1])), ErrorCode::None);
+        [4, 3, 1].into_iter().for_each(|broker| cluster.fence_broker(broker));
+
+        cluster.set_topic_config("t", "unclean.leader.election.enable", "true");
+        set_broker_config(&mut cluster, "", REPLACE_AFTER_CONFIG, repair);
         cluster.node.fail_over();
         cluster.advance_time(10_000);
         Outage { cluster, topic, running: BTreeMap::new() }
@@ -1077,4 +1096,88 @@ fn a_follower_wins_if_it_contains_the_log_of_a_sick_member_of_the_elr() {
     outage.start(3, LONG);
     outage.run_while_sick(2, LONG, 3);
     assert_eq!(outage.leader(), Some(3));
+}
+
+#[test]
+fn with_the_repairs_key_an_unfinished_copy_waits_for_the_last_leader() {
+    for has_elr in [true, false] {
+        for (copy, complete) in [(SHORT, LONG), (Stock, Stock), (WithoutLog, WithoutLog)] {
+            for repair in ["0", "86400000"] {
+                let mut outage = Outage::during_copy(has_elr, Some(repair));
+                outage.start(4, copy);
+                outage.run(400);
+                assert_eq!(outage.leader(), None, "{copy:?}");
+
+                outage.start(1, complete);
+                assert_eq!(outage.leader(), Some(1), "{copy:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn without_the_repairs_key_an_unfinished_copy_is_elected_as_in_kafka() {
+    for copy in [SHORT, Stock] {
+        let mut outage = Outage::during_copy(true, None);
+        outage.start(4, copy);
+        outage.run(10);
+        assert_eq!(outage.leader(), Some(4));
+    }
+}
+
+#[test]
+fn an_unfinished_copy_wins_only_with_a_better_log_than_an_older_replica() {
+    // The copy, the older replica, and the winner.
+    let table = [
+        (LONG, SHORT, 4),
+        (SHORT, LONG, 2),
+        (SHORT, SHORT, 2),
+        (Stock, Stock, 2),
+        (LONG, Stock, 2),
+        (Stock, SHORT, 2),
+    ];
+    for (copy, older, winner) in table {
+        let mut outage = Outage::during_copy(true, Some("0"));
+        outage.start(4, copy);
+        outage.start(2, older);
+        outage.run(10);
+        assert_eq!(outage.leader(), Some(winner), "{copy:?} beside {older:?}");
+    }
+}
+
+#[test]
+fn an_unfinished_copy_does_not_end_the_wait_of_a_new_disk_for_a_starting_replica() {
+    let mut outage = Outage::during_copy(true, Some("0"));
+    assert_eq!(outage.register(1, &[broker_directory(1)]), ErrorCode::None);
+    outage.start(4, SHORT);
+    outage.start_with_new_disk(2, EMPTY);
+    outage.run_while_starting(1, 30);
+    assert_eq!(outage.leader(), None);
+}
+
+#[test]
+fn an_operator_can_elect_an_unfinished_copy_and_is_told_how() {
+    for (copy, is_named) in [(SHORT, true), (SHORT, false), (Stock, true), (Stock, false)] {
+        let mut outage = Outage::during_copy(true, Some("0"));
+        outage.start(4, copy);
+        outage.run(10);
+        outage.assert_offline("4 is an unfinished copy");
+        outage.assert_offline("only an operator can elect it, with `quorate topics elect`");
+
+        if is_named {
+            assert_eq!(outage.elect(&outage.election_of(4)), ErrorCode::None);
+        } else {
+            outage.force();
+        }
+        assert_eq!(outage.leader(), Some(4));
+    }
+}
+
+#[test]
+fn an_operators_election_without_reports_prefers_an_older_replica_to_an_unfinished_copy() {
+    let mut outage = Outage::during_copy(true, Some("0"));
+    outage.cluster.set_topic_config("t", "unclean.leader.election.enable", "false");
+    outage.start(4, Stock);
+    outage.start(2, Stock);
+    assert_eq!(outage.force(), Some(2));
 }
