@@ -367,3 +367,19 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorate, severity: warning}
             exp_annotations: {summary: "Partitions that lack an in-sync replica although all brokers run: 9."}
+
+  - name: a repair is blocked
+    interval: 1m
+    input_series:
+      - series: 'quorate_ready{job="quorate", instance="a"}'
+        values: 1x20
+      - series: 'quorate_repair_blocked_replicas{job="quorate", instance="a"}'
+        values: 0x2 4x17
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: QuorateRepairBlocked
+      - eval_time: 15m
+        alertname: QuorateRepairBlocked
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: warning}
+            exp_annotations: {summary: "Replicas that the repair cannot replace without an operator: 4."}

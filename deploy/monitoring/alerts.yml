@@ -153,6 +153,18 @@ groups:
         annotations:
           summary: "Partitions that lack an in-sync replica although all brokers run: {{ $value }}."
 
+      # A short pause of the balancer, or a rolling restart that looks like an outage, should not fire the alert.
+      - alert: QuorateRepairBlocked
+        expr: |
+          max by (job) (
+            quorate_repair_blocked_replicas{job="quorate"} > 0 and on (job, instance) quorate_ready == 1
+          )
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Replicas that the repair cannot replace without an operator: {{ $value }}."
+
       - alert: QuorateShardsUnserved
         expr: |
           max by (job) (

@@ -301,7 +301,11 @@ impl<T> RaftController<T> {
             Some(S::Payload::from_chunk(bytes))
         });
         while let Some(event) = self.soft_state_mut().and_then(|soft| soft.balancer.take_event()) {
-            tracing::info!(target: "quorate.events", "{event}");
+            if event.is_warning() {
+                tracing::warn!(target: "quorate.events", "{event}");
+            } else {
+                tracing::info!(target: "quorate.events", "{event}");
+            }
         }
         self.collect_outputs(raft.raft().leader())
     }

@@ -41,7 +41,11 @@ pub const REGISTERED_ADDRESS_CONFIG: &str = "quorate.registered.address";
 /// controller sets this key, and removes all keys of the worker a day later.
 pub const UNREGISTERED_SINCE_CONFIG: &str = "quorate.unregistered.since.ms";
 
-/// All keys that belong to one broker. They are removed when an operator unregisters the broker.
+/// Marks a broker that the repair has [declared dead](MetadataImage::is_dead). The controller sets
+/// this key. It outlives the registration for as long as the broker has replicas.
+pub const DEAD_CONFIG: &str = "quorate.dead";
+
+/// The keys of one broker that are removed when an operator unregisters the broker.
 pub const BROKER_CONFIGS: [&str; 7] = [
     LABELS_CONFIG,
     WEIGHT_CONFIG,
@@ -153,7 +157,8 @@ impl DrainProgress {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BalancerSettings {
-    /// `paused`: if set, the balancer starts no moves. By default false.
+    /// `paused`: if set, the balancer starts no moves, and the repair replaces no replicas. By
+    /// default false.
     pub is_paused: bool,
     /// `interval.ms`: the time between two plans while nothing moves, and between two rounds of
     /// leader moves. By default one second.
@@ -304,12 +309,30 @@ impl MetadataImage {
         BrokerMark::from_name(self.configs().get(&broker_resource(id), MARK_CONFIG)?)
     }
 
+    /// Whether the repair has declared the broker dead, because it was down for
+    /// [too long](BalancerSettings::replace_after). Unfencing revives the broker.
+    pub fn is_dead(&self, id: NodeId) -> bool {
+        self.broker(id).is_none_or(|broker| broker.fenced)
+            && self.configs().get(&broker_resource(id), DEAD_CONFIG).is_some()
+    }
+
+    /// The ids that have a [`DEAD_CONFIG`], in an unspecified order. Another controller may have
+    /// unfenced such a broker, which is then no longer [dead](Self::is_dead).
+    pub fn stored_deaths(&self) -> impl Iterator<Item = NodeId> {
+        self.brokers_with_config(DEAD_CONFIG).map(|(id, _)| id)
+    }
+
     /// The registered brokers and workers that have a mark, in an unspecified order.
     pub fn marked_brokers(&self) -> impl Iterator<Item = (NodeId, BrokerMark)> {
-        self.configs().resources_of(ConfigKind::BROKER).filter_map(|resource| {
-            let mark = BrokerMark::from_name(self.configs().get(resource, MARK_CONFIG)?)?;
-            let broker = self.broker(NodeId(resource.name.parse().ok()?))?;
-            (*resource == broker_resource(broker.id)).then_some((broker.id, mark))
+        let marks = self.brokers_with_config(MARK_CONFIG);
+        marks.filter_map(|(id, mark)| Some((self.broker(id)?.id, BrokerMark::from_name(mark)?)))
+    }
+
+    fn brokers_with_config(&self, key: &'static str) -> impl Iterator<Item = (NodeId, &str)> {
+        self.configs().resources_of(ConfigKind::BROKER).filter_map(move |resource| {
+            let value = self.configs().get(resource, key)?;
+            let id = NodeId(resource.name.parse().ok()?);
+            (*resource == broker_resource(id)).then_some((id, value))
         })
     }
 
@@ -354,7 +377,7 @@ pub fn registered_configs(own: BrokerLabels) -> [(&'static str, Option<String>);
 
 /// Whether `key` is one of the broker configuration keys that this module defines.
 pub fn is_balancing_config(key: &str) -> bool {
-    BROKER_CONFIGS.contains(&key) || key.starts_with(BALANCER_CONFIG_PREFIX)
+    BROKER_CONFIGS.contains(&key) || key == DEAD_CONFIG || key.starts_with(BALANCER_CONFIG_PREFIX)
 }
 
 /// Validates a configuration value for one broker, or for the whole cluster if `broker` is `None`.

@@ -19,7 +19,7 @@ use quorate_protocol::records::{
 use quorate_types::__private::RecoveryMargins;
 use quorate_types::{Offset, RecoveryPoint};
 
-use crate::balancing::REPLACE_AFTER_CONFIG;
+use crate::balancing::{DEAD_CONFIG, REPLACE_AFTER_CONFIG};
 use crate::shards::ShardPhase;
 use crate::shards::table_records::recovery_lease_wait_record;
 use crate::{
@@ -133,10 +133,22 @@ impl ImageRecovery {
         self.apply(ConfigRecord { resource_type, name, value, ..Default::default() })
     }
 
-    /// Frees the shards, switches the repair off, and returns the recovered metadata.
+    /// Frees the shards, switches the repair off, forgets its deaths, and returns the recovered
+    /// metadata.
     pub fn finish(mut self) -> Result<MetadataImage, ImageRecoveryError> {
         let image = self.image.clone();
         self.switch_off_repair(&image)?;
+
+        // A dead broker may have returned in the lost records.
+        for id in image.stored_deaths() {
+            self.apply(ConfigRecord {
+                resource_type: ConfigKind::BROKER.0,
+                resource_name: id.to_string(),
+                name: DEAD_CONFIG.to_owned(),
+                value: None,
+                ..Default::default()
+            })?;
+        }
 
         // The lost records may have moved any shard, and its owner may still have a lease. So no
         // shard keeps its owner, none opens for the length of a session, and the workers register

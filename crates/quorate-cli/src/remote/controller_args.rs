@@ -81,7 +81,7 @@ impl ControllerArgs {
     /// true or fails.
     pub fn follow_metadata(
         &self,
-        is_done: impl FnMut(&MetadataImage) -> anyhow::Result<bool>,
+        is_done: impl AsyncFnMut(&MetadataImage) -> anyhow::Result<bool>,
     ) -> anyhow::Result<()> {
         let servers = self.bootstrap_controller.join(",");
         let file = self.command_config.as_deref();
@@ -109,7 +109,7 @@ pub fn read_metadata(
     command_config: Option<&Path>,
     timeout: Duration,
 ) -> anyhow::Result<MetadataImage> {
-    follow_metadata(servers, cluster, command_config, timeout, |_| Ok(true))
+    follow_metadata(servers, cluster, command_config, timeout, async |_| Ok(true))
 }
 
 /// Returns the first metadata for which `is_done` returns true. The timeout limits only the wait
@@ -119,7 +119,7 @@ fn follow_metadata(
     cluster: &ExpectedCluster,
     command_config: Option<&Path>,
     timeout: Duration,
-    mut is_done: impl FnMut(&MetadataImage) -> anyhow::Result<bool>,
+    mut is_done: impl AsyncFnMut(&MetadataImage) -> anyhow::Result<bool>,
 ) -> anyhow::Result<MetadataImage> {
     let mut spec =
         ObserverSpec::new(servers)?.with_client_security(client_security(command_config)?);
@@ -144,7 +144,7 @@ fn follow_metadata(
             let first = observer.progress().timeout(started_at, timeout, observer.next()).await;
             let first = first.map_err(timed_out)?;
             let mut image = first.context("the observer has stopped")??.image().clone();
-            while !is_done(&image)? {
+            while !is_done(&image).await? {
                 let next = Instant::now() + FOLLOW_INTERVAL;
                 while let Ok(update) = timeout_at(next, observer.next()).await {
                     image = update.context("the observer has stopped")??.image().clone();

@@ -420,3 +420,60 @@ fn a_continuous_run_waits_for_the_controllers_repair_and_a_drain_overrides_an_ou
     }
     cluster.wait_for_counts([(2, 6), (3, 0), (4, 0), (5, 6), (6, 6)]);
 }
+
+#[test]
+fn a_continuous_run_fills_new_brokers_beside_a_partition_that_the_repair_cannot_move() {
+    let mut cluster = EmbeddedBrokers::start(Plugins::default(), &[3]);
+    cluster.succeed("topics create stranded -p 1 -r 1");
+    cluster.crash_broker(3);
+    cluster.start_broker(2);
+    assert!(wait_until(|| cluster.image().broker(NodeId(3)).unwrap().fenced));
+    cluster.succeed("topics create orders -p 6 -r 1");
+    cluster.succeed("configs --cluster --set quorate.balancer.replace.after.ms=1000");
+
+    cluster.start_broker(4);
+    cluster.start_broker(5);
+    let _run = cluster.start_continuous("--controllers --replace-after 1");
+    let counts = || [2, 3, 4, 5].map(|id| cluster.image().drain_progress(NodeId(id)).replicas);
+    assert!(wait_until(|| counts() == [2, 1, 2, 2]), "{}", cluster.continuous_output());
+}
+
+#[test]
+fn health_says_what_will_happen_to_the_replicas_of_a_broker_that_is_down() {
+    let mut cluster = EmbeddedBrokers::start(Plugins::default(), &[2, 3]);
+    cluster.succeed("topics create orders -p 2 -r 2");
+    cluster.crash_broker(3);
+    let expect = |text: &str| {
+        assert!(
+            wait_until(|| cluster.run("health").1.contains(text)),
+            "{:?}",
+            cluster.run("health")
+        );
+    };
+    expect("Broker 3 is down, and has 2 replicas. The repair is off");
+
+    cluster.succeed("configs --cluster --set quorate.balancer.replace.after.ms=1499000");
+    expect("Their repair begins in 24 minutes, and `quorate brokers drain 3` begins it now.");
+
+    cluster.succeed("configs --cluster --set quorate.balancer.replace.after.ms=1000");
+    expect("- 2 replicas cannot leave broker 3, because the repair waits for another broker");
+}
+
+#[test]
+fn a_drain_without_a_receiver_is_a_problem_and_no_demotion_ends_it() {
+    let mut cluster = EmbeddedBrokers::start(Plugins::default(), &[2, 3]);
+    cluster.succeed("topics create orders -p 2 -r 2");
+    cluster.succeed("configs --cluster --set quorate.balancer.replace.after.ms=3600000");
+
+    for command in ["brokers drain 3", "health"] {
+        let (code, text) = cluster.run(command);
+        assert!(code == 1 && text.contains("2 replicas cannot leave broker 3"), "{text}");
+    }
+    let (code, text) = cluster.run("brokers demote 3");
+    assert!(code == 1 && text.contains("quorate brokers restore 3"), "{text}");
+
+    cluster.start_broker(4);
+    cluster.succeed("brokers drain 3");
+    cluster.wait_for_counts([(2, 2), (3, 0), (4, 2)]);
+    assert!(wait_until(|| cluster.run("health").0 == 0));
+}

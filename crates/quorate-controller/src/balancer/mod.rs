@@ -48,7 +48,7 @@ use self::plan::{CheckedPlan, Conditions, PlanContext, PlanInput, RunningPlan};
 use self::recent_moves::RecentMoves;
 use self::repair::RepairState;
 pub use self::status::{
-    BalancerEvent, BalancerStatus, RepairStatus, WaitReason, WaitingPartitions,
+    BalancerEvent, BalancerStatus, BlockedReplicas, RepairStatus, WaitReason, WaitingPartitions,
 };
 use self::steady_loads::SteadyLoads;
 use crate::quorum_controller::Proposal;
@@ -94,6 +94,8 @@ pub struct BalancerState {
     loads: SteadyLoads,
     recent_moves: RecentMoves,
     repair: RepairState,
+    /// When the repair next looks for stored deaths that are obsolete.
+    next_death_search: MonoTime,
     status: BalancerStatus,
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use quorate_metadata::MetadataImage;
+use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_placement::balancer::Move;
 use quorate_types::NodeId;
 
@@ -51,12 +51,20 @@ pub struct RepairStatus {
     /// The fenced brokers that make up an outage, in which no broker is declared dead. Empty if
     /// there is no outage.
     pub outage: Vec<NodeId>,
+    /// The number of replicas on those brokers.
+    pub outage_replicas: usize,
+    /// The brokers that are down but not dead yet, with the time until their repair begins. Empty
+    /// during an outage.
+    pub countdowns: BTreeMap<NodeId, Duration>,
     /// The number of new replicas that are catching up.
     pub copy_count: usize,
     /// How long this active controller has waited for the oldest of them.
     pub oldest_copy_age: Option<Duration>,
     /// The partitions whose next replacement cannot begin, by the reason.
     pub waiting: BTreeMap<WaitReason, WaitingPartitions>,
+    /// The dead and the draining brokers with replicas that stay until an operator acts. Their
+    /// partitions are also among those that are `waiting`.
+    pub blocked: BTreeMap<NodeId, BlockedReplicas>,
     /// Why the repair has no current plan, for example because the placer hangs.
     pub failure: Option<String>,
 }
@@ -76,8 +84,30 @@ pub enum WaitReason {
     ReceiverDown,
     /// The best receiver makes as many copies as it may.
     ReceiverBusy,
+    /// A copy has exceeded its timeout, and goes on because no other broker can take it.
+    SlowCopy,
     /// The balancer is paused.
     Paused,
+}
+
+impl WaitReason {
+    /// Whether the wait lasts until an operator acts. A partition without a leader is a problem of
+    /// its own, which often ends when a broker returns.
+    pub fn needs_operator(self) -> bool {
+        matches!(self, WaitReason::NoReceiver | WaitReason::PlacerFailed | WaitReason::Paused)
+    }
+}
+
+/// The replicas of one broker that stay until an operator acts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BlockedReplicas {
+    /// The number of replicas.
+    pub count: usize,
+    /// What the most urgent of them waits for.
+    pub reason: WaitReason,
+    /// The name of its partition, followed by details. The text can come from a user's placer.
+    pub example: String,
 }
 
 /// The partitions that wait for one reason.
@@ -91,17 +121,34 @@ pub struct WaitingPartitions {
 }
 
 impl RepairStatus {
+    /// The number of replicas that stay on dead or draining brokers, or on the brokers of an
+    /// outage, until an operator acts.
+    pub fn blocked_replicas(&self) -> usize {
+        self.outage_replicas + self.blocked.values().map(|blocked| blocked.count).sum::<usize>()
+    }
+
     /// Sentences for an operator. They name topics only with `shows_names`.
     pub fn describe(&self, shows_names: bool) -> Vec<String> {
-        let mut notes = Vec::new();
-        if !self.outage.is_empty() {
-            notes.push(format!(
-                "Brokers {} are down together, which looks like an outage, so none is declared dead. If a \
-                 broker is gone for good, run `quorate brokers drain ID` to replace its replicas.",
-                join_ids(&self.outage)
-            ));
-        }
+        let mut notes = Vec::from_iter(self.describe_outage().map(|outage| outage + "."));
+        notes.extend(self.describe_progress(shows_names));
+        notes.extend(self.describe_waits(true, shows_names));
+        notes
+    }
 
+    /// The outage and what to do about it, without the last full stop.
+    pub fn describe_outage(&self) -> Option<String> {
+        (!self.outage.is_empty()).then(|| {
+            format!(
+                "Brokers {} are down together, which looks like an outage, so none is declared dead. If a \
+                 broker is gone for good, run `quorate brokers drain ID` to replace its replicas",
+                join_ids(&self.outage)
+            )
+        })
+    }
+
+    /// The part of [`describe`](Self::describe) that needs no operator.
+    pub fn describe_progress(&self, shows_names: bool) -> Vec<String> {
+        let mut notes = Vec::new();
         if self.remaining_replicas > 0 {
             let brokers = join_ids(&self.leaving_brokers);
             let count = self.remaining_replicas;
@@ -117,13 +164,23 @@ impl RepairStatus {
             ));
         }
 
-        for (reason, WaitingPartitions { count, example }) in &self.waiting {
+        notes.extend(self.describe_waits(false, shows_names));
+        notes
+    }
+
+    fn describe_waits(
+        &self,
+        needs_operator: bool,
+        shows_names: bool,
+    ) -> impl Iterator<Item = String> {
+        let waits = self.waiting.iter();
+        let selected = waits.filter(move |(reason, _)| reason.needs_operator() == needs_operator);
+        selected.map(move |(reason, WaitingPartitions { count, example })| {
             let example = example.trim_end_matches([' ', '.']);
             let example =
                 if shows_names { format!(" For example, {example}.") } else { String::new() };
-            notes.push(format!("The repair of {count} partition(s) waits for {reason}.{example}"));
-        }
-        notes
+            format!("The repair of {count} partition(s) waits for {reason}.{example}")
+        })
     }
 }
 
@@ -136,6 +193,10 @@ impl fmt::Display for WaitReason {
             WaitReason::PlacerFailed => "a placer that does not panic",
             WaitReason::ReceiverDown => "a receiver that is down",
             WaitReason::ReceiverBusy => "a receiver that is busy",
+            WaitReason::SlowCopy => {
+                "a slow copy that no other broker can take; check the receiver, and look for replication \
+                 throttles that an earlier reassignment has left"
+            }
             WaitReason::Paused => "`quorate brokers resume`",
         })
     }
@@ -166,6 +227,13 @@ pub enum BalancerEvent {
         /// The reason.
         reason: String,
     },
+    /// Copies have exceeded their timeout. Each goes to another receiver if there is one.
+    CopiesStalled {
+        /// The number of copies.
+        count: usize,
+        /// The first few copies, each with the name of its partition and its receiver.
+        examples: Vec<(String, NodeId)>,
+    },
     /// Brokers have been down for so long that their replicas are replaced.
     BrokersDead {
         /// The brokers.
@@ -179,6 +247,24 @@ pub enum BalancerEvent {
 }
 
 impl BalancerEvent {
+    /// Whether the event should be logged as a warning.
+    pub fn is_warning(&self) -> bool {
+        use BalancerEvent::*;
+        matches!(self, PlanFailed { .. } | CopiesStalled { .. } | BrokersDead { .. })
+    }
+
+    pub(super) fn for_stalls(
+        image: &MetadataImage,
+        stalls: &[(PartitionId, NodeId)],
+    ) -> Option<BalancerEvent> {
+        let named = |(id, receiver): &(PartitionId, NodeId)| {
+            Some((format!("{}-{}", image.topics().by_id(id.topic)?.name(), id.index), *receiver))
+        };
+        let examples = stalls.iter().filter_map(named).take(MAX_EXAMPLES).collect();
+        (!stalls.is_empty())
+            .then_some(BalancerEvent::CopiesStalled { count: stalls.len(), examples })
+    }
+
     pub(super) fn for_moves(image: &MetadataImage, moves: &[Move]) -> Option<BalancerEvent> {
         let named = |planned: &Move| {
             Some((image.topics().by_id(planned.topic)?.name().to_string(), *planned))
@@ -212,6 +298,15 @@ impl fmt::Display for BalancerEvent {
                 write!(f, "the balancer leaves something undone: {}", obstacles.join(" "))
             }
             BalancerEvent::PlanFailed { reason } => write!(f, "the balancer has failed: {reason}"),
+            BalancerEvent::CopiesStalled { count, examples } => {
+                let named = examples.iter().map(|(name, to)| format!("{name} to broker {to}"));
+                write!(
+                    f,
+                    "the copies of {count} replica(s) have exceeded their timeout, such as {}; check the \
+                     receivers, or raise quorate.balancer.copy.timeout.ms",
+                    named.collect::<Vec<_>>().join(", ")
+                )
+            }
             BalancerEvent::BrokersDead { brokers } => {
                 write!(
                     f,

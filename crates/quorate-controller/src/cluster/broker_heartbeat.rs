@@ -16,6 +16,7 @@ use std::time::Duration;
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::__private::SelectionPosition;
 use quorate_metadata::MetadataImage;
+use quorate_metadata::balancing::DEAD_CONFIG;
 use quorate_protocol::codec::UnknownTags;
 use quorate_protocol::extensions::{
     BrokerSession, Extension, LogReports, LogReportsResponse, ShardReports,
@@ -24,7 +25,7 @@ use quorate_protocol::messages::{ApiKey, BrokerHeartbeatRequest, BrokerHeartbeat
 use quorate_types::{BrokerEpoch, ErrorCode, MonoTime, NodeId, Offset};
 
 use super::ClusterControlManager;
-use super::broker_settings::push_corrected_settings;
+use super::broker_settings::{push_config, push_corrected_settings};
 use crate::context::{ControllerContext, ManagerProposal, check_broker_epoch};
 use crate::error::ApiError;
 use crate::heartbeat::{BrokerControlState, has_applied_registration};
@@ -253,6 +254,7 @@ fn start_state_change<C: ControllerContext>(
         BrokerControlState::Unfenced if changes => {
             // The record comes first, because only an unfenced broker is elected.
             proposal.push_metadata(unfence_broker_record(id, epoch))?;
+            push_config(proposal, id, DEAD_CONFIG, None)?;
             HeartbeatStage::Electing(start)
         }
         BrokerControlState::Unfenced if is_cancelled => HeartbeatStage::Electing(start),

@@ -139,7 +139,7 @@ pub(super) fn expire_settings<C: ControllerContext>(
 }
 
 /// Sets or removes a configuration of a broker, unless that changes nothing.
-fn push_config<C: ControllerContext>(
+pub(crate) fn push_config<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     id: NodeId,
     key: &str,

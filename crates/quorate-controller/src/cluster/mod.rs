@@ -53,6 +53,7 @@ mod routing;
 mod worker_heartbeat;
 mod worker_maintenance;
 
+pub(crate) use self::broker_settings::push_config;
 use crate::context::ControllerContext;
 use crate::replication::ReplicationControlManager;
 use crate::shards::ShardControlManager;

@@ -6,7 +6,7 @@ use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_config::node::{DynamicScope, check_dynamic_config};
 use quorate_engine::EarlyReturn;
 use quorate_metadata::authorizer::ClientAuthorizer;
-use quorate_metadata::balancing::{LABELS_CONFIG, WEIGHT_CONFIG, is_balancing_config};
+use quorate_metadata::balancing::{DEAD_CONFIG, LABELS_CONFIG, WEIGHT_CONFIG, is_balancing_config};
 use quorate_metadata::{AclOperation, ConfigKind, ConfigResource, MetadataImage};
 use quorate_placement::LabelPlacer;
 use quorate_protocol::messages::alter_configs::{
@@ -188,7 +188,7 @@ fn alter_each_resource<R>(
 
         let result = parse_config_resource(&named, count).and_then(|target| {
             let values = validate(proposal.state(), resource, &target)?;
-            check_registered_values(proposal.state(), &target, &values)?;
+            check_protected_values(proposal.state(), &target, &values)?;
             Ok((target, values))
         });
         let error = match result {
@@ -211,19 +211,29 @@ fn alter_each_resource<R>(
 }
 
 /// Followers fetch from the registered address, so a client that could change it could replace
-/// their logs. What a node that is gone has left may be deleted.
-fn check_registered_values(
+/// their logs. What a node that is gone has left may be deleted. A forged death would move a
+/// broker's replicas at its next restart.
+fn check_protected_values(
     image: &MetadataImage,
     target: &ConfigResource,
     values: &NewConfigValues,
 ) -> Result<(), ApiError> {
     let is_registered = || target.name.parse().is_ok_and(|id| image.broker(NodeId(id)).is_some());
     for (name, value) in values {
-        if target.kind == ConfigKind::BROKER
-            && name.starts_with("quorate.registered.")
-            && image.configs().get(target, name) != value.as_deref()
-            && (value.is_some() || is_registered())
+        if target.kind != ConfigKind::BROKER
+            || image.configs().get(target, name) == value.as_deref()
         {
+            continue;
+        }
+
+        if name == DEAD_CONFIG {
+            let message = format!(
+                "Only the controller sets {name}, and removes it when the broker returns. To move \
+                 a broker's replicas now, drain the broker."
+            );
+            return Err(ApiError::new(ErrorCode::InvalidConfig, message));
+        }
+        if name.starts_with("quorate.registered.") && (value.is_some() || is_registered()) {
             let message = format!(
                 "Only the node itself sets {name}. Restart it with another value, or override its \
                  labels and its weight with {LABELS_CONFIG} and {WEIGHT_CONFIG}."

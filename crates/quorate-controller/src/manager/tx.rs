@@ -506,8 +506,14 @@ impl Tx<'_> {
     /// broker keeps its replicas.
     ///
     /// # Errors
-    /// If the broker is not registered.
+    /// If the broker is not registered, or is draining.
     pub fn demote_broker(&mut self, id: NodeId) -> Result<(), ApiError> {
+        if self.image().broker_mark(id) == Some(BrokerMark::Drain) {
+            let message = format!(
+                "Broker {id} is draining, and a demotion would end that. Call restore_broker first."
+            );
+            return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+        }
         self.set_broker_config(id, MARK_CONFIG, Some(BrokerMark::Demote.name()))
     }
 
@@ -531,6 +537,9 @@ impl Tx<'_> {
     }
 
     /// Pauses or resumes the balancer. Moves in flight complete.
+    ///
+    /// **A pause also stops the [repair](crate::ControllerConfig::replace_after),** so the replicas
+    /// of dead and draining brokers are not replaced meanwhile.
     ///
     /// # Errors
     /// If a policy rejects the change.

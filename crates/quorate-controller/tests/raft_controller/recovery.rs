@@ -101,6 +101,23 @@ fn the_report_names_missing_brokers_and_the_repair_stays_off() {
 }
 
 #[test]
+fn a_recovery_forgets_the_deaths_of_brokers() {
+    let mut cluster = Cluster::format(1);
+    cluster.config.replace_after = Some(Duration::from_secs(1));
+    let active = start(&mut cluster);
+    add_broker(&mut cluster, active, 11);
+    let deadline = cluster.now + Duration::from_secs(30);
+    while !image(&cluster).is_dead(NodeId(11)) {
+        assert!(cluster.now < deadline);
+        cluster.step().unwrap();
+    }
+
+    cluster.recover(&mut [disk(&cluster, active)]).unwrap();
+    start(&mut cluster);
+    assert!(!image(&cluster).is_dead(NodeId(11)));
+}
+
+#[test]
 fn a_shard_loses_its_owner_and_gets_no_other_until_the_old_lease_has_ended() {
     let mut cluster = Cluster::format(1);
     let active = start(&mut cluster);

@@ -10,7 +10,8 @@ use quorate_controller::{
     ApiError, BalancerEvent, ControllerConfig, Plugins, RepairStatus, WaitReason,
 };
 use quorate_metadata::balancing::{
-    BrokerMark, LABELS_CONFIG, MARK_CONFIG, REPLACE_AFTER_CONFIG, WEIGHT_CONFIG,
+    BrokerMark, DEAD_CONFIG, LABELS_CONFIG, MARK_CONFIG, REPLACE_AFTER_CONFIG, WEIGHT_CONFIG,
+    broker_resource,
 };
 use quorate_metadata::{MetadataVersion, Partition, PartitionId};
 use quorate_placement::balancer::{Balancer, BalancerPlan, ClusterView, MoveLimits};
@@ -178,6 +179,11 @@ impl Site {
         self.cluster.image().topics().broker_counts(NodeId(broker)).replicas
     }
 
+    fn is_dead(&self, broker: i32) -> bool {
+        let resource = broker_resource(NodeId(broker));
+        self.cluster.image().configs().get(&resource, DEAD_CONFIG).is_some()
+    }
+
     fn status(&self) -> &RepairStatus {
         &self.cluster.node.soft_state().balancer.status().repair
     }
@@ -340,6 +346,7 @@ fn in_an_outage_nobody_dies_until_the_operator_drains_a_broker() {
     let notes = site.status().describe(false).join(" ");
     assert!(notes.contains("Brokers 1, 4 are down") && notes.contains("brokers drain"), "{notes}");
     assert_eq!(site.events.len(), 1, "{:?}", site.events);
+    assert_eq!(site.status().blocked_replicas(), 2);
 
     site.mark(1, Some("drain"));
     site.run_and_copy(2);
@@ -427,6 +434,7 @@ fn the_partitions_with_the_fewest_replicas_in_sync_come_first_and_two_at_a_time(
         |site: &Site| topics.map(|topic| site.cluster.partition(topic, 0).is_reassigning());
     assert_eq!(moving(&site), [false, true, false, true, false]);
     site.expect_wait(WaitReason::ReceiverBusy, 4, "the receiver is broker 4");
+    assert_eq!(site.status().blocked_replicas(), 0);
 
     site.set("receiver.copies.max", "6");
     site.run(1);
@@ -594,7 +602,11 @@ fn a_finished_copy_clears_the_stalls_of_its_broker() {
     site.kill(1);
     site.run(20);
     site.expect("+4 2 3 -1");
-    site.expect_wait(WaitReason::NoReceiver, 1, "the replica on broker 4");
+    site.expect_wait(WaitReason::SlowCopy, 1, "the receiver is broker 4");
+    assert_eq!(site.status().blocked_replicas(), 0);
+    let mut warnings = site.events.iter().filter(|event| event.is_warning()).skip(1);
+    assert!(warnings.next().unwrap().to_string().contains("t-0 to broker 4"));
+    assert_eq!(warnings.next(), None);
     site.catch_up("t", 4);
 
     site.mark(5, None);
@@ -741,6 +753,118 @@ fn a_new_controller_covers_the_repair_of_its_predecessor() {
     site.cluster.node.fail_over();
     site.run(UNTIL_DEAD + UNTIL_STALLED);
     site.expect("+5 2 3 -1");
+}
+
+#[test]
+fn a_repair_whose_receiver_an_operator_has_elected_is_completed_and_goes_on() {
+    for is_paused in ["false", "true"] {
+        let mut site = Site::new(6);
+        site.kill(1);
+        site.set("paused", is_paused);
+        [2, 3].into_iter().for_each(|broker| site.cluster.fence_broker(broker));
+        assert_eq!(site.cluster.elect_leaders(1, Some(("t", 0)))[0].2, ErrorCode::None);
+        site.run(2);
+        site.expect("4 2 3");
+
+        site.set("paused", "false");
+        site.mark(2, Some("drain"));
+        site.run(2);
+        site.expect("4 +5 3 -2");
+    }
+}
+
+#[test]
+fn partitions_that_are_added_during_a_repair_get_the_factor_of_its_target() {
+    for brokers in [4, 5] {
+        let mut site = Site::new(brokers);
+        site.mark(1, Some("drain"));
+        site.run(2);
+        site.expect("+4 2 3 -1");
+
+        let placed = site.cluster.create_partitions("t", 2, None);
+        let listed = site.cluster.create_partitions("t", 3, Some(&[&[2, 3, 4]]));
+        assert!([placed, listed].iter().all(|response| response.results[0].error_code.is_none()));
+        assert_eq!(site.cluster.partition("t", 1).replicas.len(), 3);
+    }
+}
+
+#[test]
+fn an_operators_new_target_drops_the_unfinished_copy_of_a_repair() {
+    let mut site = Site::new(5);
+    site.kill(1);
+    site.reassign(&[5, 2, 3]);
+    site.expect("+5 2 3 -1");
+}
+
+#[test]
+fn a_death_outlasts_a_failover() {
+    for is_registered in [true, false] {
+        let mut site = Site::new(4);
+        site.set("paused", "true");
+        site.kill(1);
+        if !is_registered {
+            site.cluster.unregister_broker(1);
+        }
+        site.cluster.node.fail_over();
+
+        site.set("paused", "false");
+        site.run(3);
+        site.expect("+4 2 3 -1");
+        assert_eq!(site.status().remaining_replicas, 1);
+    }
+}
+
+#[test]
+fn old_deaths_are_no_outage_for_a_new_controller() {
+    let mut site = Site::new(6);
+    site.cluster.create_assigned_topic("stranded", &[&[5], &[6]]);
+    site.kill(5);
+    site.kill(6);
+    site.cluster.node.fail_over();
+    site.kill(1);
+    site.expect("+4 2 3 -1");
+}
+
+#[test]
+fn a_stored_death_ends_with_the_unfencing_also_while_the_repair_is_off() {
+    for delay in ["60000", "0"] {
+        let mut site = Site::new(3);
+        site.kill(1);
+        site.set("replace.after.ms", delay);
+        site.run(2);
+        assert!(site.is_dead(1));
+
+        site.cluster.unfence_broker(1);
+        assert!(!site.is_dead(1));
+    }
+}
+
+#[test]
+fn the_death_of_an_unregistered_broker_ends_with_its_last_replica() {
+    for delay in ["60000", "0"] {
+        let mut site = Site::new(4);
+        site.kill(1);
+        site.cluster.unregister_broker(1);
+        site.set("replace.after.ms", delay);
+        site.run(2);
+        assert!(site.is_dead(1));
+
+        site.run_and_copy(3);
+        assert!(!site.is_dead(1));
+    }
+}
+
+#[test]
+fn no_client_changes_a_death() {
+    let mut site = Site::new(3);
+    site.kill(1);
+    for (broker, value) in
+        [("1", None), ("1", Some("false")), ("2", Some("true")), ("", Some("true"))]
+    {
+        let error = set_broker_config(&mut site.cluster, broker, DEAD_CONFIG, value);
+        assert_eq!(error, ErrorCode::InvalidConfig, "{broker} {value:?}");
+    }
+    assert!(site.is_dead(1) && !site.is_dead(2));
 }
 
 #[test]
@@ -939,6 +1063,29 @@ fn a_harness_goes_through_a_death_and_a_drain_although_the_balancer_panics() {
         assert_eq!(BTreeSet::from_iter(partition.replicas), expected);
         assert_eq!(BTreeSet::from_iter(partition.isr), expected);
     }
+}
+
+/// Demotes a broker.
+struct Demotions;
+
+impl Manager for Demotions {
+    type Request = i32;
+    type Response = ();
+
+    fn handle(&self, tx: &mut Tx<'_>, broker: i32) -> Result<(), ApiError> {
+        tx.demote_broker(NodeId(broker))
+    }
+}
+
+#[test]
+fn a_demotion_does_not_end_a_drain() {
+    let config = ControllerConfig::new(Plugins::default().with_manager(Demotions));
+    let mut harness = ManagerHarness::<Demotions>::with_config(config, 1);
+    harness.mark_broker(NodeId(1), Some(BrokerMark::Drain));
+
+    let error = harness.call(&1).unwrap_err();
+    assert!(error.to_string().contains("restore_broker"), "{error}");
+    assert_eq!(harness.image().broker_mark(NodeId(1)), Some(BrokerMark::Drain));
 }
 
 #[test]

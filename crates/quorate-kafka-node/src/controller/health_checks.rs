@@ -37,7 +37,7 @@ use super::split_brain::SplitBrainDetector;
 use crate::codec::KafkaCodec;
 use crate::health::{
     HealthReport, HealthRequest, MAX_EXAMPLES, MIN_INSYNC_REPLICAS, MetadataReport, Outage,
-    PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes, balancer_problem,
+    PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes, balancer_problems,
     broker_problems, certificate_problems, default_min_isr, format_count, lookup_problem,
     quorum_problems, slow_controller_problems, split_brain_problem, storage_problems,
     unknown_voters_problem, version_notes, wrong_address_problem,
@@ -379,7 +379,9 @@ impl CheckedNode<'_> {
             if !shows_names {
                 report.problems.iter_mut().for_each(|of_broker| of_broker.detail = None);
             }
-            problems.extend(status.and_then(|status| balancer_problem(status, shows_names)));
+            problems.extend(
+                status.into_iter().flat_map(|status| balancer_problems(status, shows_names)),
+            );
             report.notes.extend(balancer_notes(&self.published.image, status, shows_names));
             let voters = self.published.view(self.replica).voter_ids();
             report.notes.extend(version_notes(&self.published.image, &voters));

@@ -1,21 +1,40 @@
 //! What the balancer does, and why it does not.
 
-use quorate_controller::BalancerStatus;
+use quorate_controller::{BalancerStatus, RepairStatus};
 use quorate_metadata::MetadataImage;
 use quorate_metadata::balancing::{BrokerMark, PAUSED_CONFIG, REPLACE_AFTER_CONFIG};
 use quorate_types::NodeId;
 
-use super::{MAX_EXAMPLES, Problem, ProblemKind, format_count};
+use super::{MAX_EXAMPLES, Problem, ProblemKind, format_count, format_duration};
 
-/// The problem of a balancer whose last plan has failed. The reason can name topics, so the problem
-/// includes the reason only with `shows_names`.
-pub fn balancer_problem(status: &BalancerStatus, shows_names: bool) -> Option<Problem> {
-    let reason = status.failure.as_ref().or(status.repair.failure.as_ref())?;
-    let summary = "The last plan of the balancer has failed";
-    Some(Problem {
-        detail: shows_names.then(|| reason.clone()),
-        ..Problem::new(ProblemKind::FailedBalancer, None, summary)
-    })
+/// The problems of a balancer whose last plan has failed, and of a repair that needs an operator.
+/// The details can name topics, so the problems include them only with `shows_names`.
+pub fn balancer_problems(status: &BalancerStatus, shows_names: bool) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    if let Some(reason) = status.failure.as_ref().or(status.repair.failure.as_ref()) {
+        let summary = "The last plan of the balancer has failed";
+        problems.push(Problem {
+            detail: shows_names.then(|| reason.clone()),
+            ..Problem::new(ProblemKind::FailedBalancer, None, summary)
+        });
+    }
+
+    if let Some(summary) = status.repair.describe_outage() {
+        problems.push(Problem::new(ProblemKind::BlockedRepair, None, summary));
+    }
+    for (&id, blocked) in status.repair.blocked.iter().take(MAX_EXAMPLES) {
+        let replicas = format_count(blocked.count, "replica", "replicas");
+        let summary = format!(
+            "{replicas} cannot leave broker {id}, because the repair waits for {}",
+            blocked.reason
+        );
+        let example = blocked.example.trim_end_matches([' ', '.']);
+        problems.push(Problem {
+            detail: shows_names.then(|| format!("for example, {example}")),
+            ..Problem::new(ProblemKind::BlockedRepair, Some(id), summary)
+        });
+    }
+    problems
 }
 
 /// Sentences that describe the balancer and the marked brokers. Only the active controller has a
@@ -27,7 +46,7 @@ pub fn balancer_notes(
 ) -> Vec<String> {
     let mut notes = Vec::new();
     if image.balancer_settings().is_paused {
-        notes.push(format!("The balancer is paused by {PAUSED_CONFIG}, so it starts no moves."));
+        notes.push(format!("The balancer is paused by {PAUSED_CONFIG}, so it starts no moves, and the repair replaces no replicas."));
     }
 
     let mut marked = Vec::from_iter(image.marked_brokers());
@@ -39,6 +58,10 @@ pub fn balancer_notes(
         notes.push(format!("{others} a drain or demotion mark."));
     }
 
+    let repair = status.map(|status| &status.repair);
+    let down = image.topics().replica_holders().filter_map(|id| down_note(image, repair, id));
+    notes.extend(down.take(MAX_EXAMPLES));
+
     let Some(status) = status else {
         return notes;
     };
@@ -46,7 +69,7 @@ pub fn balancer_notes(
         let shards = format_count(status.moves_in_flight, "shard", "shards");
         notes.push(format!("The balancer is moving {shards}."));
     }
-    notes.extend(status.repair.describe(shows_names));
+    notes.extend(status.repair.describe_progress(shows_names));
     if shows_names {
         notes.extend(status.obstacles.iter().map(|obstacle| format!("Balancer: {obstacle}")));
     } else if !status.obstacles.is_empty() {
@@ -55,6 +78,36 @@ pub fn balancer_notes(
         );
     }
     notes
+}
+
+/// What will happen to the replicas of a broker that is down. A drain has its own note.
+fn down_note(image: &MetadataImage, repair: Option<&RepairStatus>, id: NodeId) -> Option<String> {
+    let is_registered = image.broker(id).is_some();
+    let is_down = image.broker(id).is_none_or(|broker| broker.fenced && broker.worker.is_none());
+    if !is_down || (is_registered && image.broker_mark(id) == Some(BrokerMark::Drain)) {
+        return None;
+    }
+
+    let settings = image.balancer_settings();
+    let outlook = if settings.replace_after.is_none() {
+        format!(
+            "The repair is off, so the controller will not replace them; {REPLACE_AFTER_CONFIG} switches it on"
+        )
+    } else if repair?.leaving_brokers.contains(&id) {
+        format!("Their repair {}", if settings.is_paused { "is paused" } else { "is running" })
+    } else if let Some(time) = repair?.countdowns.get(&id) {
+        let drain = format!(", and `quorate brokers drain {id}` begins it now");
+        let drain = if is_registered { drain.as_str() } else { "" };
+        format!("Their repair begins in {}{drain}", format_duration(*time))
+    } else if repair?.outage.is_empty() {
+        return None;
+    } else {
+        "Their repair waits for the end of the outage".to_owned()
+    };
+
+    let state = if is_registered { "down" } else { "unregistered" };
+    let replicas = format_count(image.topics().broker_counts(id).replicas, "replica", "replicas");
+    Some(format!("Broker {id} is {state}, and has {replicas}. {outlook}."))
 }
 
 fn mark_note(image: &MetadataImage, id: NodeId, mark: BrokerMark) -> String {

@@ -8,7 +8,7 @@
 //! | [`slow_controller_problems`], [`attribute_to_slow_controllers`] | a slow disk or link, and its effects on workers | none |
 //! | [`add_controller_problems`] | what controllers say about themselves, and where they disagree | the controllers |
 //! | [`broker_problems`] | brokers that are fenced or shut down, workers that are ejected | the brokers |
-//! | [`balancer_problem`], [`balancer_notes`] | plans that fail; the pause, moves, drains, and what is left undone | the marked brokers |
+//! | [`balancer_problems`], [`balancer_notes`] | plans that fail, a blocked repair; the pause, moves, drains, repairs, and what is left undone | the brokers |
 //! | [`version_notes`] | mixed versions, and a level that can be finalized | the controllers and brokers |
 //! | [`certificate_problems`] | certificates that expire, rejected stores | the certificates |
 //! | [`PartitionHealth::scan`] | partitions that are offline or below their minimum ISR; shards that are not served or are stuck | the partitions |
@@ -36,7 +36,7 @@ pub use quorate_protocol::extensions::{
 };
 use quorate_types::{NodeId, WallTime};
 
-pub use self::balancer::{balancer_notes, balancer_problem};
+pub use self::balancer::{balancer_notes, balancer_problems};
 pub use self::controllers::{add_controller_problems, storage_problems};
 pub(crate) use self::controllers::{
     split_brain_problem, unknown_voters_problem, wrong_address_problem,

@@ -92,6 +92,8 @@ problem_kinds! {
     /// The last plan of the balancer has panicked, taken too long, or had moves that are not
     /// allowed.
     FailedBalancer = "failedBalancer",
+    /// The repair or a drain cannot go on without an operator.
+    BlockedRepair = "blockedRepair",
     /// A certificate has expired.
     ExpiredCertificate = "expiredCertificate",
     /// A certificate expires soon.

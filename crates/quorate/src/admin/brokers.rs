@@ -34,16 +34,21 @@ impl AdminClient {
     }
 
     /// Demotes a broker or worker: the node gives up its leaderships and shards, but keeps its
-    /// replicas. The mark stays until [`restore`](Self::restore). The call needs controllers.
+    /// replicas. The mark stays until [`restore`](Self::restore). The call needs controllers, and
+    /// also Read on the topic `quorate:observer`.
     ///
     /// # Errors
-    /// See [`AdminError`].
+    /// [`AdminError::Draining`] if the node is draining.
     pub async fn demote(&self, id: NodeId) -> Result<(), AdminError> {
         // Kafka's controllers would store the mark and ignore it. Only those of quorate list
         // TransferLeader.
         let versions = self.controller_versions().await?;
         if !versions.api_keys.iter().any(|api| api.api_key == ApiKey::TransferLeader.code()) {
             return Err(AdminError::DemotionUnsupported);
+        }
+
+        if self.read_metadata().await?.broker_mark(id) == Some(BrokerMark::Drain) {
+            return Err(AdminError::Draining { id });
         }
         self.set_mark(id, Some(BrokerMark::Demote)).await
     }
@@ -121,6 +126,9 @@ impl AdminClient {
 
     /// Stops the controller's balancer and `quorate rebalance --continuous` from starting new
     /// moves. Moves in progress continue, and [`move_shard`](Self::move_shard) still works.
+    ///
+    /// **A pause also stops the controller's repair,** so the replicas of dead and draining brokers
+    /// are not replaced meanwhile.
     ///
     /// # Errors
     /// See [`AdminError`].

@@ -42,7 +42,7 @@ use quorate_kafka_node::error_text;
 use quorate_metadata::MetadataImage;
 use quorate_protocol::messages::{ApiKey, ApiRequest, ApiVersionsRequest, ApiVersionsResponse};
 use quorate_runtime::{ClientSecurity, StartError};
-use quorate_types::ErrorCode;
+use quorate_types::{ErrorCode, NodeId};
 
 pub use self::leader_transfer::{LeaderTransfer, QuorumLeader, TransferOutcome};
 use crate::backup::{TakeBackupError, TakenBackup, take_backup};
@@ -210,6 +210,14 @@ pub enum AdminError {
     /// The controllers are Kafka's, which ignore a demotion. Nothing has changed.
     #[error("the active controller is Kafka's, which cannot demote a broker")]
     DemotionUnsupported,
+    /// The node is draining, and a demotion would end the drain. Nothing has changed.
+    #[error(
+        "broker {id} is draining, and a demotion would end that; run `quorate brokers restore {id}` first"
+    )]
+    Draining {
+        /// The broker or worker.
+        id: NodeId,
+    },
     /// The client has the addresses of brokers, but the call needs controllers. Nothing has
     /// changed.
     #[error("the servers are brokers, but this call needs the addresses of controllers")]

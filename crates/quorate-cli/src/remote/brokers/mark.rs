@@ -5,10 +5,12 @@
 //! repair is on, and otherwise `quorate rebalance` does.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::Args;
 use quorate::controller::Plugins;
+use quorate::health::{HealthCheck, Problem, ProblemKind};
 use quorate::metadata::MetadataImage;
 use quorate::metadata::balancing::BrokerMark;
 use quorate::metadata::shards::ShardPhase;
@@ -18,6 +20,10 @@ use quorate_controller::__private::{OwnerCandidates, SuccessorSearch, WorkerRank
 use super::super::controller_args::ControllerArgs;
 use super::super::rebalance::{drain_obstacles, has_kafka_brokers, name_partitions};
 use crate::output::{self, ErrorLines};
+
+/// How long no replica of a drain moves before the command asks the controller why. The controller
+/// plans within a second.
+const IDLE_DRAIN_TIME: Duration = Duration::from_secs(3);
 
 /// The arguments of a drain or a demotion.
 #[derive(Debug, Args)]
@@ -43,8 +49,10 @@ impl Mark {
             })
             .with_context(|| format!("cannot {mark} broker {id}"))?;
 
+        let health = self.controllers.health_check()?;
         let mut last_line = String::new();
-        self.controllers.follow_metadata(|image| {
+        let mut idle_since = Instant::now();
+        self.controllers.follow_metadata(async |image| {
             if image.broker(id).is_none() {
                 bail!("broker {id} is not registered");
             }
@@ -59,11 +67,48 @@ impl Mark {
             if line != last_line {
                 output::print_progress(&line);
                 last_line = line;
+                idle_since = Instant::now();
+            }
+
+            if !is_done
+                && idle_since.elapsed() >= IDLE_DRAIN_TIME
+                && is_repair_idle(image, id, mark)
+            {
+                check_repair(&health, id).await?;
+                idle_since = Instant::now();
             }
             Ok(is_done || self.no_wait)
         })?;
         Ok(true)
     }
+}
+
+/// Whether the controller's repair should move replicas off the broker, but moves none.
+fn is_repair_idle(image: &MetadataImage, id: NodeId, mark: BrokerMark) -> bool {
+    let settings = image.balancer_settings();
+    mark == BrokerMark::Drain
+        && settings.replace_after.is_some()
+        && !settings.is_paused
+        && image.worker(id).is_none()
+        && image.drain_progress(id).moving == 0
+}
+
+/// Fails if the active controller says that the drain cannot go on without an operator.
+async fn check_repair(health: &HealthCheck, id: NodeId) -> anyhow::Result<()> {
+    let is_obstacle =
+        |problem: &Problem| problem.kind == ProblemKind::BlockedRepair && problem.node == Some(id);
+    let problems = health.cluster().await.problems.into_iter().filter(is_obstacle);
+    fail_on_obstacles(id, BrokerMark::Drain, problems.map(|problem| problem.to_string()).collect())
+}
+
+fn fail_on_obstacles(id: NodeId, mark: BrokerMark, obstacles: Vec<String>) -> anyhow::Result<()> {
+    if obstacles.is_empty() {
+        return Ok(());
+    }
+    let first = format!(
+        "cannot {mark} broker {id} completely. It stays marked until `quorate brokers restore {id}`."
+    );
+    bail!(ErrorLines([vec![first], obstacles].concat()))
 }
 
 /// Says what else must happen, and fails if the broker cannot give up its work.
@@ -81,7 +126,7 @@ fn announce_mark(
     // move anything in an outage, in which a drain is the operator's override.
     if moves_replicas && image.balancer_settings().replace_after.is_some() {
         output::print_progress(
-            "the controller moves the replicas; whether all of them can move was not checked",
+            "the controller moves the replicas; whether all of them can move is not known yet",
         );
         return Ok(());
     }
@@ -94,12 +139,7 @@ fn announce_mark(
         leader_obstacles(image, id)
     };
 
-    if !obstacles.is_empty() {
-        let first = format!(
-            "cannot {mark} broker {id} completely. It stays marked until `quorate brokers restore {id}`."
-        );
-        bail!(ErrorLines([vec![first], obstacles].concat()));
-    }
+    fail_on_obstacles(id, mark, obstacles)?;
     if moves_replicas && !has_kafka_brokers(image) {
         output::print_progress(format_args!(
             "the replicas move only while `quorate rebalance --bootstrap-controller` runs with \

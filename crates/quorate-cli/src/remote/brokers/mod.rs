@@ -44,10 +44,14 @@ enum Command {
     /// Move partition leadership off a broker, or shards off a worker, and wait until none is left.
     ///
     /// A demoted broker keeps its replicas, and is elected leader only if no other replica can
-    /// lead. The node stays demoted if you interrupt this command.
+    /// lead. The node stays demoted if you interrupt this command. A draining node must be restored
+    /// first.
     Demote(Mark),
     Restore(Restore),
     /// Stop the controller's balancer and `quorate rebalance --continuous` from starting new moves.
+    ///
+    /// A pause also stops the controller's repair, so the replicas of dead and draining brokers are
+    /// not replaced until you resume.
     Pause(ControllerArgs),
     /// Resume balancing after a pause.
     Resume(ControllerArgs),

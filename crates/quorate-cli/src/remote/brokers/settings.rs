@@ -91,7 +91,7 @@ pub fn set_paused(controllers: &ControllerArgs, is_paused: bool) -> anyhow::Resu
         })
         .with_context(|| format!("cannot change {PAUSED_CONFIG}"))?;
     output::print_line(if is_paused {
-        "the balancer is paused; moves in progress continue"
+        "the balancer is paused; moves in progress continue, but no replica of a dead or draining broker is replaced"
     } else {
         "the balancer runs"
     });

@@ -7,7 +7,7 @@
 //! | Condition | Decision | Reason |
 //! |---|---|---|
 //! | the balancer is paused | `Paused` | |
-//! | the controller's repair is on, and a down or draining broker has replicas | `WaitForController` | two planners would undo each other's moves |
+//! | the controller's repair is on, and a down or draining broker has replicas of partitions with a leader | `WaitForController` | two planners would undo each other's moves |
 //! | more brokers are down than the limit | `TooManyDown` | that is a network fault, and copying would make it worse |
 //! | a broker is down, but not dead | `WaitForRestart` | a restart must move no replica |
 //! | else | `Balance`, without the dead brokers and the draining ones | |

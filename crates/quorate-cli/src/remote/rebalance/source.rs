@@ -155,12 +155,14 @@ impl ClusterLayout {
         self.image.as_ref().is_some_and(|image| image.balancer_settings().is_paused)
     }
 
-    /// Whether the controller's repair is on, and a broker that is down or draining has replicas.
+    /// Whether the controller's repair is on, and a broker that is down or draining has replicas
+    /// that the repair can move. A partition without a leader may stay where it is for ever.
     pub fn is_controller_repairing(&self) -> bool {
         let is_leaving =
             |id| !self.brokers.contains_key(&id) || self.mark(id) == Some(BrokerMark::Drain);
+        let with_leader = self.partitions.iter().filter(|partition| partition.leader >= 0);
         self.image.as_ref().is_some_and(|image| image.balancer_settings().replace_after.is_some())
-            && self.partitions.iter().flat_map(Partition::current_replicas).any(is_leaving)
+            && with_leader.flat_map(Partition::current_replicas).any(is_leaving)
     }
 
     /// The mark of a broker. A marked broker gets no replicas, and is not elected.

@@ -26,6 +26,8 @@ pub(super) struct Copies {
     pub stall_counts: BTreeMap<NodeId, u32>,
     /// The copies that keep each broker busy.
     pub active_counts: BTreeMap<NodeId, usize>,
+    /// The copies that have stalled for the first time in the last update.
+    pub new_stalls: Vec<(PartitionId, NodeId)>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -109,6 +111,7 @@ impl Copies {
                 copy.is_stalled = now.since(copy.timeout_start) >= timeout;
                 if copy.is_stalled && !copy.has_stalled {
                     copy.has_stalled = true;
+                    next.new_stalls.push((id, broker));
                     *next.stall_counts.entry(broker).or_default() += 1;
                 }
 

@@ -16,10 +16,11 @@
 //!   replica goes when the new one is in sync, so a repair never lowers the number of copies.
 //! - **A reassignment does not wait for ever.** Once a partition has a leaving replica, its
 //!   reassignment is *covered* until it ends, whoever began it: a replica that it waits for is
-//!   replaced if that replica is leaving, or if its copy has stalled. Other reassignments are left
-//!   alone.
+//!   replaced if that replica is leaving, or if its copy has stalled. If it waits for no replica,
+//!   it is completed. Other reassignments are left alone.
 //! - **The repair has a job of its own,** so a user's balancer that panics or hangs cannot stop it.
-//! - **Only the reassignments are replicated.** A new active controller restarts the clocks.
+//! - **Only the deaths and the reassignments are replicated.** A new active controller restarts the
+//!   clocks.
 
 mod copies;
 mod down_brokers;
@@ -32,18 +33,19 @@ use std::sync::mpsc::TryRecvError;
 use std::time::Duration;
 
 use quorate_engine::EarlyReturn;
-use quorate_metadata::balancing::{BalancerSettings, REPLACE_AFTER_CONFIG};
+use quorate_metadata::balancing::{BalancerSettings, DEAD_CONFIG, REPLACE_AFTER_CONFIG};
 use quorate_metadata::{ConfigResource, MetadataImage, PartitionId};
 use quorate_placement::balancer::{Move, MoveReason};
 use quorate_protocol::records::MetadataRecord;
 use quorate_types::{MonoTime, NodeId, TopicId};
 
 use self::copies::Copies;
-use self::down_brokers::DownBrokers;
+use self::down_brokers::{DownBrokers, DownClocks, has_replicas, is_obsolete_death};
 use self::plan::{RepairInput, RepairPlan, Replacement};
 use self::receivers::{best_target, max_violations, may_receive};
 use super::plan::{RunningPlan, has_same_layout};
 use super::{BUSY_INTERVAL, DROPPED_JOB, IDLE_INTERVAL, PLAN_TIMEOUT, POLL_INTERVAL};
+use crate::cluster::push_config;
 use crate::partitions::active_brokers::ActiveBrokers;
 use crate::partitions::placement_rules::Rules;
 use crate::partitions::topic_to_place::TopicToPlace;
@@ -54,6 +56,7 @@ use crate::{BalancerEvent, BalancerState, ControllerContext, QuorumController, W
 /// The repair's state in the active controller.
 #[derive(Debug, Default)]
 pub(super) struct RepairState {
+    clocks: DownClocks,
     brokers: DownBrokers,
     copies: Arc<Copies>,
     /// The covered reassignments that have ended since the last plan began.
@@ -69,7 +72,7 @@ impl RepairState {
     pub(super) fn on_record_appended(&mut self, image: &MetadataImage, record: &MetadataRecord) {
         match record {
             MetadataRecord::BrokerRegistrationChange(change) if change.fenced < 0 => {
-                self.brokers.on_unfenced(NodeId(change.broker_id));
+                self.clocks.on_unfenced(NodeId(change.broker_id));
             }
             MetadataRecord::PartitionChange(change) => {
                 let id = PartitionId::new(TopicId(change.topic_id), change.partition_id);
@@ -111,7 +114,8 @@ pub(super) fn run_task(
         proposal.push(config_record(&cluster, REPLACE_AFTER_CONFIG, Some(&value)))?;
     }
 
-    let image = proposal.state().clone();
+    remove_obsolete_deaths(proposal)?;
+
     let now = proposal.now();
     let state = &mut proposal.soft_state_mut().balancer;
     let Some(delay) = settings.replace_after else {
@@ -119,19 +123,25 @@ pub(super) fn run_task(
         state.status.repair = Default::default();
         return Ok(());
     };
-    for event in state.repair.brokers.update(&image, now, delay, &mut state.status.repair) {
-        state.push_event(event);
-    }
 
     // Each driver reports the error of a task. The same failure is reported only once.
-    let replacements = match poll_plan(state, now) {
-        Ok(replacements) => replacements,
-        Err(reason) if state.status.repair.failure.as_ref() == Some(&reason) => Vec::new(),
+    let (replacements, completions) = match poll_plan(state, now) {
+        Ok(work) => work,
+        Err(reason) if state.status.repair.failure.as_ref() == Some(&reason) => Default::default(),
         Err(reason) => {
             state.status.repair.failure = Some(reason.clone());
             return Err(proposal.abandon(format_args!("the repair's plan has failed: {reason}")));
         }
     };
+    update_brokers(proposal, delay)?;
+
+    // An unclean election completes no reassignment, and its winner may never change its ISR.
+    for id in completions {
+        let partition = proposal.state().topics().partition(id);
+        if let Some(partition) = partition.filter(|partition| partition.leader.is_some()) {
+            controller.replication().complete_reassignment(proposal, id, &partition)?;
+        }
+    }
 
     // The balancer may have been paused while the plan was computed.
     let mut started = Vec::new();
@@ -144,26 +154,87 @@ pub(super) fn run_task(
     Ok(())
 }
 
-/// Returns the replacements of the running plan, if that plan has just ended. A slow plan is
-/// reported but not abandoned, because the next plan would be as slow.
-fn poll_plan(state: &mut BalancerState, now: MonoTime) -> Result<Vec<Replacement>, String> {
+/// Runs also while the repair is off, or a broker that reuses the id would be dead from the start.
+fn remove_obsolete_deaths(proposal: &mut Proposal<'_>) -> Result<(), EarlyReturn> {
+    // The search passes the configurations of all brokers and workers.
+    let now = proposal.now();
+    let next_search = &mut proposal.soft_state_mut().balancer.next_death_search;
+    if now < *next_search {
+        return Ok(());
+    }
+    *next_search = now + IDLE_INTERVAL;
+
+    let image = proposal.state().clone();
+    let obsolete: BTreeSet<NodeId> =
+        image.stored_deaths().filter(|id| is_obsolete_death(&image, *id)).collect();
+    obsolete.into_iter().try_for_each(|id| push_config(proposal, id, DEAD_CONFIG, None))
+}
+
+/// Advances the clocks, stores new deaths, and reports what has changed.
+fn update_brokers(proposal: &mut Proposal<'_>, delay: Duration) -> Result<(), EarlyReturn> {
+    let image = proposal.state().clone();
+    let now = proposal.now();
+    let brokers = proposal.soft_state_mut().balancer.repair.clocks.update(&image, now, delay);
+
+    let mut died: Vec<NodeId> =
+        brokers.dead.iter().copied().filter(|id| !image.is_dead(*id)).collect();
+    for &id in &died {
+        push_config(proposal, id, DEAD_CONFIG, Some("true"))?;
+    }
+
+    let state = &mut proposal.soft_state_mut().balancer;
+    let earlier = std::mem::replace(&mut state.repair.brokers, brokers.clone());
+    let count_replicas = |brokers: &mut dyn Iterator<Item = &NodeId>| {
+        brokers.map(|id| image.topics().broker_counts(*id).replicas).sum()
+    };
+    let status = &mut state.status.repair;
+    status.remaining_replicas = count_replicas(&mut brokers.leaving.iter());
+    status.outage_replicas = count_replicas(&mut brokers.outage.iter());
+    status.leaving_brokers = brokers.leaving.into_iter().collect();
+    status.outage = brokers.outage;
+    status.countdowns = brokers.countdowns;
+
+    if earlier.outage.is_empty() && !status.outage.is_empty() {
+        let obstacles = status.describe(true);
+        state.push_event(BalancerEvent::Blocked { obstacles });
+    }
+    died.retain(|id| has_replicas(&image, *id));
+    if !died.is_empty() {
+        state.push_event(BalancerEvent::BrokersDead { brokers: died });
+    }
+    let emptied: Vec<NodeId> =
+        earlier.leaving.into_iter().filter(|id| !has_replicas(&image, *id)).collect();
+    if !emptied.is_empty() {
+        state.push_event(BalancerEvent::BrokersEmptied { brokers: emptied });
+    }
+    Ok(())
+}
+
+/// Returns the replacements and the completions of the running plan, if that plan has just ended. A
+/// slow plan is reported but not abandoned, because the next plan would be as slow.
+fn poll_plan(
+    state: &mut BalancerState,
+    now: MonoTime,
+) -> Result<(Vec<Replacement>, Vec<PartitionId>), String> {
     let Some(running) = state.repair.running.take() else {
-        return Ok(Vec::new());
+        return Ok(Default::default());
     };
     state.repair.next_plan = now + IDLE_INTERVAL;
-    let RepairPlan { replacements, copies, waiting } = match running.result.try_recv() {
-        Ok(result) => result?,
-        Err(TryRecvError::Disconnected) => return Err(DROPPED_JOB.to_owned()),
-        Err(TryRecvError::Empty) => {
-            let since = state.repair.running.insert(running).since;
-            let late = || format!("it still runs after {PLAN_TIMEOUT:?}");
-            return (now.since(since) < PLAN_TIMEOUT).then(Vec::new).ok_or_else(late);
-        }
-    };
+    let RepairPlan { replacements, completions, copies, waiting, blocked } =
+        match running.result.try_recv() {
+            Ok(result) => result?,
+            Err(TryRecvError::Disconnected) => return Err(DROPPED_JOB.to_owned()),
+            Err(TryRecvError::Empty) => {
+                let since = state.repair.running.insert(running).since;
+                let late = || format!("it still runs after {PLAN_TIMEOUT:?}");
+                return (now.since(since) < PLAN_TIMEOUT).then(Default::default).ok_or_else(late);
+            }
+        };
 
     // A busy receiver is normal, and the other reasons are logged when they appear.
     let status = &mut state.status.repair;
     let earlier = std::mem::replace(&mut status.waiting, waiting);
+    status.blocked = blocked;
     status.failure = None;
     status.copy_count = copies.start_times().count();
     status.oldest_copy_age = copies.start_times().min().map(|started_at| now.since(started_at));
@@ -172,12 +243,16 @@ fn poll_plan(state: &mut BalancerState, now: MonoTime) -> Result<Vec<Replacement
         let obstacles = status.describe(true);
         state.push_event(BalancerEvent::Blocked { obstacles });
     }
+    if let Some(event) = BalancerEvent::for_stalls(&running.input.image, &copies.new_stalls) {
+        state.push_event(event);
+    }
 
     // Wait as long as this plan took, so that planning uses at most half of a processor.
     state.repair.next_plan = now + now.since(running.since);
-    state.repair.idle_input = replacements.is_empty().then_some(running.input);
+    state.repair.idle_input =
+        (replacements.is_empty() && completions.is_empty()).then_some(running.input);
     state.repair.copies = Arc::new(copies);
-    Ok(replacements)
+    Ok((replacements, completions))
 }
 
 fn begin_plan_if_due(
@@ -194,6 +269,7 @@ fn begin_plan_if_due(
     if !repair.has_work() {
         repair.idle_input = None;
         status.repair.failure = None;
+        status.repair.blocked.clear();
         return status.repair.waiting.clear();
     }
 

@@ -12,7 +12,7 @@ use super::copies::Copies;
 use super::down_brokers::DownBrokers;
 use super::receivers::Receivers;
 use crate::balancer::plan::{PlanContext, shorten};
-use crate::balancer::{WaitReason, WaitingPartitions};
+use crate::balancer::{BlockedReplicas, WaitReason, WaitingPartitions};
 use crate::partitions::placement_rules::Rules;
 use crate::replication::awaited_replicas;
 
@@ -32,11 +32,14 @@ pub(super) struct RepairInput {
     pub ended: BTreeSet<PartitionId>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct RepairPlan {
     pub replacements: Vec<Replacement>,
+    /// The covered reassignments that wait for no replica.
+    pub completions: Vec<PartitionId>,
     pub copies: Copies,
     pub waiting: BTreeMap<WaitReason, WaitingPartitions>,
+    pub blocked: BTreeMap<NodeId, BlockedReplicas>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -53,7 +56,7 @@ pub(super) fn compute(context: &PlanContext, input: &RepairInput) -> RepairPlan 
     let image = &input.image;
     let copies = input.copies.update(input);
     let mut receivers = Receivers::new(input, &copies, Rules::new(image, context.plugins.placer()));
-    let mut plan = RepairPlan { replacements: Vec::new(), copies, waiting: BTreeMap::new() };
+    let mut plan = RepairPlan { copies, ..RepairPlan::default() };
 
     for id in partitions_by_urgency(input, &plan.copies) {
         let topic = image.topics().by_id(id.topic).filter(|topic| !topic.is_single_owner());
@@ -65,6 +68,10 @@ pub(super) fn compute(context: &PlanContext, input: &RepairInput) -> RepairPlan 
         let result = if partition.leader.is_none() {
             Err((WaitReason::NoLeader, String::new()))
         } else if to_replace.is_empty() {
+            let is_complete = partition.is_reassigning() && awaited_replicas(&partition).is_empty();
+            if is_complete && plan.completions.len() < MAX_REPLACEMENTS {
+                plan.completions.push(id);
+            }
             continue;
         } else if input.settings.is_paused {
             Err((WaitReason::Paused, String::new()))
@@ -80,16 +87,33 @@ pub(super) fn compute(context: &PlanContext, input: &RepairInput) -> RepairPlan 
         match result {
             Ok(replacement) => plan.replacements.push(replacement),
             Err((reason, details)) => {
-                let waiting = plan.waiting.entry(reason).or_insert_with(|| {
-                    let separator = if details.is_empty() { "" } else { ": " };
-                    let example = format!("{}-{}{separator}{details}", topic.name(), id.index);
-                    WaitingPartitions { count: 0, example: shorten(&example) }
-                });
-                waiting.count += 1;
+                let separator = if details.is_empty() { "" } else { ": " };
+                let example =
+                    || shorten(&format!("{}-{}{separator}{details}", topic.name(), id.index));
+                let leaving = to_replace.iter().filter(|node| input.brokers.leaving.contains(node));
+                plan.add_wait(reason, leaving.copied(), example);
             }
         }
     }
     plan
+}
+
+impl RepairPlan {
+    /// Counts a partition that cannot replace its replicas on the `leaving` brokers now.
+    fn add_wait(
+        &mut self,
+        reason: WaitReason,
+        leaving: impl Iterator<Item = NodeId>,
+        example: impl Fn() -> String,
+    ) {
+        let first = || WaitingPartitions { count: 0, example: example() };
+        self.waiting.entry(reason).or_insert_with(first).count += 1;
+
+        for broker in leaving.filter(|_| reason.needs_operator()) {
+            let first = || BlockedReplicas { count: 0, reason, example: example() };
+            self.blocked.entry(broker).or_insert_with(first).count += 1;
+        }
+    }
 }
 
 /// The partitions with a leaving replica or a covered reassignment. Those with the fewest in-sync
@@ -136,12 +160,21 @@ fn plan_replacement(
     partition: &Partition,
     replicas: &[NodeId],
 ) -> Result<Replacement, (WaitReason, String)> {
-    let mut refusal = String::new();
+    let mut refusal = None;
     for &from in replicas {
         let to = match receivers.choose(topic, partition, from) {
             Ok(to) => to,
-            Err(violation) => {
-                refusal = format!("the replica on broker {from} cannot move. {violation}");
+            Err(violation) if receivers.is_leaving(from) => {
+                let details = format!("the replica on broker {from} cannot move. {violation}");
+                refusal = Some((WaitReason::NoReceiver, details));
+                continue;
+            }
+            // A stalled copy may still end.
+            Err(_) => {
+                refusal.get_or_insert((
+                    WaitReason::SlowCopy,
+                    format!("the receiver is broker {from}"),
+                ));
                 continue;
             }
         };
@@ -152,5 +185,5 @@ fn plan_replacement(
         }
         return Ok(Replacement { id, partition_epoch: partition.partition_epoch, from, to });
     }
-    Err((WaitReason::NoReceiver, refusal))
+    Err(refusal.unwrap_or((WaitReason::NoReceiver, String::new())))
 }

@@ -64,6 +64,10 @@ impl<'a> Receivers<'a> {
         Receivers { input, rules, brokers: allowed.map(receiver).collect() }
     }
 
+    pub(super) fn is_leaving(&self, broker: NodeId) -> bool {
+        self.input.brokers.leaving.contains(&broker)
+    }
+
     /// The best broker for the replica on `from`.
     ///
     /// # Errors

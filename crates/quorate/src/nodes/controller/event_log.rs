@@ -246,6 +246,9 @@ fn log_event(event: &KafkaEvent) {
         KafkaEvent::Balancer(BalancerEvent::PlanFailed { .. }) => {
             warn!(target: EVENTS, event = "balancer_failed", "{event}");
         }
+        KafkaEvent::Balancer(BalancerEvent::CopiesStalled { .. }) => {
+            warn!(target: BROKERS, event = "copies_stalled", "{event}");
+        }
         KafkaEvent::Balancer(BalancerEvent::BrokersDead { .. }) => {
             warn!(target: BROKERS, event = "brokers_dead", "{event}");
         }

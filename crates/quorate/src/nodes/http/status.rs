@@ -5,7 +5,7 @@ use quorate_controller::BalancerStatus;
 use quorate_kafka_node::health::{
     CERTIFICATE_WARNING_PERIOD, PartitionExample, PartitionHealth, PartitionList, Problem,
     ProblemKind, UNAUTHORIZED_HINT, attribute_to_slow_controllers, balancer_notes,
-    balancer_problem, broker_problems, certificate_problems, quorum_problems,
+    balancer_problems, broker_problems, certificate_problems, quorum_problems,
     slow_controller_problems, storage_problems, version_notes,
 };
 use quorate_metadata::{BrokerRegistration, MetadataImage};
@@ -106,8 +106,11 @@ impl Status<'_> {
 
         problems.extend(broker_problems(self.image));
         problems.extend(self.partitions.problems());
-        problems
-            .extend(self.balancer.and_then(|status| balancer_problem(status, self.shows_names)));
+        problems.extend(
+            self.balancer
+                .into_iter()
+                .flat_map(|status| balancer_problems(status, self.shows_names)),
+        );
 
         let period = CERTIFICATE_WARNING_PERIOD;
         problems.extend(certificate_problems(self.node, &self.certificates, self.now, period));
