@@ -42,6 +42,8 @@ pub(super) struct DataBroker<R: Replication> {
     /// Where the logs ended when they were last known to be durable, until the next process has
     /// opened them.
     closed_logs: BTreeMap<PartitionId, LogEnds>,
+    /// How far each log was durable at least when a reassignment added it to the ISR.
+    pub(super) copied_ends: BTreeMap<PartitionId, Offset>,
     /// The partitions that have been moved off this broker, whose next log may rightly be empty.
     moved: BTreeSet<PartitionId>,
     /// How far any process has trimmed, checkpointed or replaced each log.
@@ -50,7 +52,7 @@ pub(super) struct DataBroker<R: Replication> {
 
 #[derive(Clone, Copy)]
 pub(super) struct LogEnds {
-    end: Offset,
+    pub(super) end: Offset,
     high_watermark: Offset,
 }
 
@@ -99,6 +101,7 @@ impl<R: Replication> DataBroker<R> {
             process: None,
             stopped_cleanly: None,
             closed_logs: BTreeMap::new(),
+            copied_ends: BTreeMap::new(),
             moved: BTreeSet::new(),
             released_ends: BTreeMap::new(),
         }
@@ -111,6 +114,7 @@ impl<R: Replication> DataBroker<R> {
 
     pub(super) fn on_replica_moved(&mut self, id: PartitionId) {
         self.moved.insert(id);
+        self.copied_ends.remove(&id);
     }
 
     pub(super) fn on_replica_in_sync(&mut self, id: PartitionId) {
@@ -149,6 +153,16 @@ fn check_reopened_log(name: &str, closed: LogEnds, found: LogEnds, was_clean: bo
         return Err(InvariantViolation::new("a clean stop keeps the high watermark", detail));
     }
     Ok(())
+}
+
+fn check_copied_log(name: &str, copied: Offset, found: Offset) -> CheckResult {
+    if found >= copied {
+        return Ok(());
+    }
+    let detail = format!(
+        "{name} had copied up to {copied}, and now ends at {found}; `sync` must also make the creation of the log durable"
+    );
+    Err(InvariantViolation::new("a new replica is durable when it joins the ISR", detail))
 }
 
 fn has_role(replica: &PartitionReplica<impl ReplicaLog>) -> bool {
@@ -215,6 +229,9 @@ impl<R: Replication> DataSimulation<R> {
             let had_time_to_close = broker.job_slowdown == 1 && process.job.is_none();
             let is_intact = process.has_recovered && !process.has_storage_fault;
             let is_clean = has_shut_down && had_time_to_close && is_intact;
+            if !is_intact {
+                broker.copied_ends.clear();
+            }
             broker.stopped_cleanly = is_clean.then_some(process.incarnation);
             broker.closed_logs = if is_clean {
                 process.log_ends.clone()
@@ -385,10 +402,14 @@ impl<R: Replication> DataSimulation<R> {
                 && !state.moved.contains(&id)
                 && R::with_replica(&mut process.storage, id, |replica| has_role(replica))
                     == Some(true)
-                && let Some(closed) = state.closed_logs.remove(&id)
             {
                 let name = format!("partition {}: the log of {broker}", id.index);
-                check_reopened_log(&name, closed, found, state.stopped_cleanly.is_some())?;
+                if let Some(closed) = state.closed_logs.remove(&id) {
+                    check_reopened_log(&name, closed, found, state.stopped_cleanly.is_some())?;
+                }
+                if let Some(&copied) = state.copied_ends.get(&id) {
+                    check_copied_log(&name, copied, found.end)?;
+                }
             }
         }
         Ok(())

@@ -45,11 +45,11 @@ pub(super) struct PendingAppend {
 }
 
 impl<R: Replication> DataSimulation<R> {
+    /// Starts the producers of the partitions that have none yet.
     pub(super) fn start_producers(&mut self) {
-        for index in 0..self.partitions.len() * PRODUCERS_PER_PARTITION {
-            let producer = self.producers.len();
+        for producer in self.producers.len()..self.partitions.len() * PRODUCERS_PER_PARTITION {
             self.producers.push(Producer {
-                partition: self.partitions[index / PRODUCERS_PER_PARTITION],
+                partition: self.partitions[producer / PRODUCERS_PER_PARTITION],
                 next_write: ClientWrite { client: producer as i64, sequence: 0 },
                 writes: Vec::new(),
                 awaited_responses: 0,

@@ -69,7 +69,7 @@ impl<R: Replication> DataSimulation<R> {
         self.heal()
     }
 
-    fn force_election(&mut self) -> CheckResult {
+    pub(super) fn force_election(&mut self) -> CheckResult {
         self.nodes.note(None, || "an operator requests unclean elections");
         self.invariants.on_election_forced();
         self.nodes.send_to_controller(ElectLeadersRequest {
@@ -159,8 +159,9 @@ impl<R: Replication> DataSimulation<R> {
         };
         let followers: Vec<_> =
             partition.replicas.iter().copied().filter(|id| *id != first).collect();
-        let second = followers[0];
-        let third = followers[1];
+        let [second, third, ..] = followers[..] else {
+            return Ok(());
+        };
 
         // The second leader misses the last entries of the first, and shares none of its own.
         self.nodes.note(Some(second), || "is cut off from the other brokers");

@@ -158,6 +158,12 @@ impl DataInvariants {
         }
     }
 
+    /// A replica that begins outside the ISR lacks the log, as one does after an unclean stop.
+    pub(super) fn on_partition_added(&mut self, id: PartitionId, partition: &Partition) {
+        let absent = partition.replicas.iter().filter(|node| !partition.is_in_isr(**node));
+        self.partitions.entry(id).or_default().unclean_stops.extend(absent);
+    }
+
     pub(super) fn on_replicas_removed(&mut self, broker: NodeId) {
         for history in self.partitions.values_mut() {
             history.losses.logs.remove(&broker);
@@ -445,14 +451,22 @@ impl PartitionHistory {
         if settings == DurabilitySettings::SAFE
             && !self.is_election_forced
             && self.unclean_stops.union(&self.erased).count() <= 1
+            && !self.contains_eligible_logs(leader)
         {
             let detail = format!("{partition:?} after unclean stops of {:?}", self.unclean_stops);
             return Err(violation(CLEAN_ELECTIONS, id, detail));
         }
 
-        let may_skip = settings.allows_unclean_election
-            || self.is_election_forced
-            || self.has_timed_out(now, settings);
+        // Without its reassignment, a partition whose older replicas are all down would wait.
+        let is_older = |node: &NodeId| {
+            !self.state.adding.contains(node) || last_leader(&self.state) == Some(*node)
+        };
+        let mut older = self.state.replicas.iter().copied().filter(is_older);
+        let has_older = is_older(&leader) || older.any(|node| !self.unavailable.contains(&node));
+
+        let may_skip = self.is_election_forced
+            || (has_older
+                && (settings.allows_unclean_election || self.has_timed_out(now, settings)));
         self.unclean_elections += u64::from(is_unclean);
         self.replaced.remove(&leader);
         self.losses.pending.push(UnsafeElection {
@@ -462,6 +476,20 @@ impl PartitionHistory {
             trusts_crashed_leader,
         });
         Ok(())
+    }
+
+    /// Whether the partition has waited for members of its ELR, and `winner` has all their entries.
+    /// The controller need not wait for these members once they have reported their logs, although
+    /// the election then counts as unclean (rule 7 of the unclean recovery).
+    fn contains_eligible_logs(&self, winner: NodeId) -> bool {
+        let logs = &self.losses.logs;
+        let is_contained = |node: &NodeId| {
+            let pair = logs.get(&winner).zip(logs.get(node));
+            *node != winner && pair.is_some_and(|(of_winner, log)| of_winner.starts_with(log))
+        };
+        self.state.leader.is_none()
+            && !self.state.elr.is_empty()
+            && self.state.elr.iter().all(is_contained)
     }
 
     /// Whether the timeout of a recovery allows an election without the unavailable replicas.
@@ -684,6 +712,26 @@ mod tests {
             history.leaderless_since = Some(MonoTime::ZERO);
             let later = MonoTime::ZERO + DurabilitySettings::SAFE.recovery_timeout;
             assert_eq!(history.has_timed_out(later, DurabilitySettings::SAFE), may_skip);
+        }
+    }
+
+    #[test]
+    fn an_unclean_election_needs_no_stop_if_its_winner_has_the_log_of_the_elr() {
+        for (of_winner, expected) in [(&[0, 1][..], None), (&[0], Some(CLEAN_ELECTIONS))] {
+            let mut invariants = invariants();
+            invariants.remember_log(ID, &log(2, &[0, 1]));
+            invariants.remember_log(ID, &log(3, of_winner));
+
+            let mut history = invariants.partitions.remove(&ID).unwrap();
+            history.state.leader = None;
+            let elected = Partition {
+                leader: Some(NodeId(3)),
+                leader_recovery: LeaderRecovery::Recovering,
+                ..history.state.clone()
+            };
+            let result =
+                history.check_election(MonoTime::ZERO, DurabilitySettings::SAFE, ID, &elected);
+            assert_eq!(violated(result), expected);
         }
     }
 

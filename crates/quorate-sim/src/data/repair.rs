@@ -1,17 +1,19 @@
 //! Runs in which the controller restores replicas: brokers die for good, and an operator drains
-//! brokers and begins moves of their own, between the usual faults.
+//! brokers, adds partitions and begins moves of their own, between the usual faults.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_metadata::balancing::{BrokerMark, PAUSED_CONFIG};
 use quorate_metadata::{MetadataImage, Partition, PartitionId};
-use quorate_protocol::messages::UnregisterBrokerRequest;
+use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
+use quorate_protocol::messages::{CreatePartitionsRequest, UnregisterBrokerRequest};
 use quorate_types::NodeId;
 
 use super::Replication;
 use super::invariants::violation;
 use super::removals::reassignment_request;
+use super::run::TOPIC;
 use super::simulation::DataSimulation;
 use crate::kafka::driver::Workload;
 use crate::kafka::marks::{cluster_config_request, mark_request};
@@ -20,11 +22,14 @@ use crate::violation::{CheckResult, InvariantViolation};
 /// Three brokers remain after two deaths and a drain.
 pub(super) const BROKER_COUNT: usize = 6;
 const MAX_DEATHS: usize = 2;
+const MAX_PARTITIONS: usize = 4;
 pub(super) const REPLACE_AFTER: Duration = Duration::from_secs(1);
 
 const REPLACEMENT_FIRST: &str = "a replica is removed only when its replacement is in sync";
 const ISR_KEPT: &str = "a repair shrinks the ISR only if all remaining replicas are in sync";
-const RESTORED: &str = "each partition with a leader gets three replicas in sync";
+const RESTORED: &str = "each partition with a leader gets all its replicas in sync";
+const SAME_FACTOR: &str = "an added partition has the replication factor of its topic";
+const COMPLETED: &str = "a repair that waits for no replica is completed";
 
 impl<R: Replication> DataSimulation<R> {
     /// Adds one of the events that only these runs have, and sometimes lets the repair act on it.
@@ -38,7 +43,7 @@ impl<R: Replication> DataSimulation<R> {
             timeout,
         ))?;
 
-        match self.nodes.rng.index(8) {
+        match self.nodes.rng.index(10) {
             0 | 1 => self.kill_for_good(holder),
             2 => self.set_mark(holder, Some(BrokerMark::Drain))?,
             3 => {
@@ -48,6 +53,8 @@ impl<R: Replication> DataSimulation<R> {
             4 => self.move_two_replicas(id, holder).map(drop)?,
             5 => self.lose_added_replica(id)?,
             6 => self.unregister_dead_broker()?,
+            7 => self.add_partition()?,
+            8 => self.stop_replicas_during_copy(id, holder)?,
             _ => {}
         }
 
@@ -87,7 +94,63 @@ impl<R: Replication> DataSimulation<R> {
         self.nodes.send_to_controller(mark_request(broker, mark))
     }
 
-    /// Moves all replicas but the one on `kept`. Returns the receivers.
+    fn add_partition(&mut self) -> CheckResult {
+        let count = MAX_PARTITIONS.min(self.partitions.len() + 1) as i32;
+        self.nodes.note(None, || format!("the operator asks for {count} partitions"));
+
+        let name = TOPIC.to_owned();
+        let topic = CreatePartitionsTopic { name, count, assignments: None, ..Default::default() };
+        self.nodes.send_to_controller(CreatePartitionsRequest {
+            topics: vec![topic],
+            timeout_ms: 1000,
+            ..Default::default()
+        })
+    }
+
+    /// Drains `holder`, and stops all older replicas before the receiver has copied anything. An
+    /// operator may then elect the receiver. An earlier fault can spoil a step.
+    fn stop_replicas_during_copy(&mut self, id: PartitionId, holder: NodeId) -> CheckResult {
+        self.heal()?;
+        let session_timeout = self.nodes.cluster.spec.session_timeout;
+        self.run_for(session_timeout)?;
+
+        let older = self.image().topics().partition(id).unwrap_or_default().replicas;
+        for receiver in self.brokers().into_iter().filter(|broker| !older.contains(broker)) {
+            older.iter().for_each(|replica| self.nodes.net.block(receiver, *replica));
+        }
+        self.set_mark(holder, Some(BrokerMark::Drain))?;
+        self.run_for(REPLACE_AFTER * 2)?;
+
+        for &broker in &older {
+            self.nodes.shut_down(broker)?;
+        }
+        self.run_for(session_timeout * 2)?;
+        if self.invariants.settings.has_forced_elections {
+            self.force_election()?;
+            self.run_for(session_timeout)?;
+            self.check_completion(id, holder)?;
+        }
+        Ok(())
+    }
+
+    /// The leader's ISR cannot grow, so only the repair can complete the reassignment.
+    fn check_completion(&mut self, id: PartitionId, drained: NodeId) -> CheckResult {
+        let is_stuck = |image: &MetadataImage| {
+            let partition = image.topics().partition(id).unwrap_or_default();
+            image.broker_mark(drained) == Some(BrokerMark::Drain)
+                && *partition.removing == [drained]
+                && partition.leader.is_some_and(|leader| *partition.adding == [leader])
+        };
+        for _ in 0..10 {
+            if !is_stuck(self.image()) {
+                return Ok(());
+            }
+            self.run_for(REPLACE_AFTER)?;
+        }
+        Err(violation(COMPLETED, id, format!("{:?}", self.image().topics().partition(id))))
+    }
+
+    /// Moves all of three replicas but the one on `kept`. Returns the receivers.
     fn move_two_replicas(
         &mut self,
         id: PartitionId,
@@ -96,7 +159,7 @@ impl<R: Replication> DataSimulation<R> {
         let partition = self.image().topics().partition(id).unwrap_or_default();
         let mut receivers = self.shuffled_brokers();
         receivers.retain(|broker| !partition.has_replica(*broker));
-        receivers.truncate(2);
+        receivers.truncate(if self.invariants.settings.replication_factor == 3 { 2 } else { 0 });
 
         if let [first, second] = receivers[..] {
             self.nodes.note(None, || {
@@ -132,12 +195,13 @@ impl<R: Replication> DataSimulation<R> {
         self.run_for(REPLACE_AFTER * 2)
     }
 
-    /// Checks the partitions from which one batch of the metadata has removed replicas.
-    pub(super) fn check_removals(
+    /// Checks the partitions that one batch of the metadata has added or changed.
+    pub(super) fn check_repair(
         &mut self,
         before: &MetadataImage,
         after: &MetadataImage,
     ) -> CheckResult {
+        self.start_added_partitions(after)?;
         for &dead in &self.nodes.dead_machines {
             if before.broker(dead).is_some() && after.broker(dead).is_none() {
                 self.invariants.on_disk_lost(dead, false);
@@ -150,25 +214,83 @@ impl<R: Replication> DataSimulation<R> {
             else {
                 continue;
             };
-            let removed: Vec<NodeId> =
-                before.replicas.iter().copied().filter(|node| !after.has_replica(*node)).collect();
-            for member in after.isr.iter().filter(|node| !before.is_in_isr(**node)) {
-                self.brokers.entry(*member).and_modify(|broker| broker.on_replica_in_sync(id));
-            }
-            if removed.is_empty() {
-                continue;
-            }
+            self.follow_copies(id, &before, &after);
+            self.check_removal(id, &before, &after)?;
+        }
+        Ok(())
+    }
 
-            if let Some(invariant) = violated_by_removal(&before, &after, &removed) {
-                return Err(violation(invariant, id, format!("from {before:?} to {after:?}")));
-            }
-            self.read_logs(id)?.iter().for_each(|log| self.invariants.remember_log(id, log));
-            self.invariants.check_removal(id, &removed, &after)?;
+    fn start_added_partitions(&mut self, image: &MetadataImage) -> CheckResult {
+        // The first partitions begin with the run.
+        let Some(topic) = image.topics().by_name(TOPIC).filter(|_| !self.producers.is_empty())
+        else {
+            return Ok(());
+        };
 
-            self.replaced_replicas += removed.len() as u64;
-            for broker in removed {
-                self.brokers.entry(broker).and_modify(|broker| broker.on_replica_moved(id));
+        for (index, partition) in topic.partitions_from(self.partitions.len() as i32) {
+            let id = PartitionId::new(topic.id(), index);
+            if partition.replicas.len() != self.invariants.settings.replication_factor {
+                return Err(violation(SAME_FACTOR, id, format!("{partition:?}")));
             }
+            self.partitions.push(id);
+            self.invariants.on_partition_added(id, &partition);
+        }
+        self.start_producers();
+        Ok(())
+    }
+
+    /// Notes what each added replica must keep through a power failure once it is in sync: the
+    /// writes that were committed before its copy began.
+    fn follow_copies(&mut self, id: PartitionId, before: &Partition, after: &Partition) {
+        if !self.invariants.has_pending_election(id) {
+            for &added in after.adding.iter().filter(|node| !before.has_replica(**node)) {
+                self.ends_to_copy.insert((id, added), self.invariants.last_committed_offset(id));
+            }
+        }
+
+        for &member in after.isr.iter().filter(|node| !before.is_in_isr(**node)) {
+            // The broker may have lost its files since the fetch that has admitted it.
+            let open_end = self.log_ends(member).get(&id).map(|ends| ends.end);
+            let copied = self.ends_to_copy.remove(&(id, member));
+            let copied = copied.filter(|end| Some(*end) <= open_end && before.leader.is_some());
+
+            self.brokers.entry(member).and_modify(|broker| {
+                broker.on_replica_in_sync(id);
+                broker.copied_ends.extend(copied.map(|end| (id, end)));
+            });
+        }
+    }
+
+    /// After an unsafe election, the replicas may rightly truncate what they have copied.
+    pub(super) fn forget_copied_ends(&mut self, id: PartitionId) {
+        self.ends_to_copy.retain(|(partition, _), _| *partition != id);
+        for broker in self.brokers.values_mut() {
+            broker.copied_ends.remove(&id);
+        }
+    }
+
+    fn check_removal(
+        &mut self,
+        id: PartitionId,
+        before: &Partition,
+        after: &Partition,
+    ) -> CheckResult {
+        let removed: Vec<NodeId> =
+            before.replicas.iter().copied().filter(|node| !after.has_replica(*node)).collect();
+        if removed.is_empty() {
+            return Ok(());
+        }
+
+        let factor = self.invariants.settings.replication_factor;
+        if let Some(invariant) = violated_by_removal(before, after, &removed, factor) {
+            return Err(violation(invariant, id, format!("from {before:?} to {after:?}")));
+        }
+        self.read_logs(id)?.iter().for_each(|log| self.invariants.remember_log(id, log));
+        self.invariants.check_removal(id, &removed, after)?;
+
+        self.replaced_replicas += removed.len() as u64;
+        for broker in removed {
+            self.brokers.entry(broker).and_modify(|broker| broker.on_replica_moved(id));
         }
         Ok(())
     }
@@ -200,7 +322,8 @@ impl<R: Replication> DataSimulation<R> {
             let is_restored = |id: &PartitionId| {
                 let partition = this.image().topics().partition(*id).unwrap_or_default();
                 let stays = |node: &NodeId| partition.is_in_isr(*node) && !leaving.contains(node);
-                (partition.replicas.len() == 3 && partition.replicas.iter().all(stays))
+                let factor = this.invariants.settings.replication_factor;
+                (partition.replicas.len() == factor && partition.replicas.iter().all(stays))
                     || this.waits_for_dead_broker(*id)
             };
 
@@ -237,6 +360,7 @@ fn violated_by_removal(
     before: &Partition,
     after: &Partition,
     removed: &[NodeId],
+    factor: usize,
 ) -> Option<&'static str> {
     let is_unfinished_copy = |node: &NodeId| {
         before.adding.contains(node) && !before.is_in_isr(*node) && !before.is_in_elr(*node)
@@ -245,7 +369,7 @@ fn violated_by_removal(
         .replicas
         .iter()
         .filter(|node| before.adding.contains(node) || !before.has_replica(**node));
-    let is_complete = after.replicas.len() == 3 && added.all(|node| after.is_in_isr(*node));
+    let is_complete = after.replicas.len() == factor && added.all(|node| after.is_in_isr(*node));
     if !is_complete && !removed.iter().all(is_unfinished_copy) {
         return Some(REPLACEMENT_FIRST);
     }

@@ -103,11 +103,14 @@ fn run_seed<R: Replication>(
     }
     spec.has_forged_requests &= run.has_all_faults();
 
-    let settings = if options.has_unsafe_settings {
+    let mut settings = if options.has_unsafe_settings {
         DurabilitySettings::random(&mut rng, spec.session_timeout)
     } else {
         DurabilitySettings::SAFE
     };
+    if has_repair && rng.one_in(2) {
+        settings = settings.with_few_replicas(&mut rng);
+    }
     spec.has_elr = settings.has_elr;
     spec.unclean_recovery_timeout = settings.recovery_timeout;
 
@@ -196,7 +199,8 @@ impl<R: Replication> Workload for DataSimulation<R> {
         }
 
         let lost = self.invariants.lost_writes();
-        if R::SYNCS_APPENDS && !run.options.has_unsafe_settings && lost.total() > lost.ambiguous {
+        let is_safe = self.invariants.settings == DurabilitySettings::SAFE;
+        if R::SYNCS_APPENDS && is_safe && lost.total() > lost.ambiguous {
             return Err(InvariantViolation::new(
                 "synced writes survive the loss of one disk",
                 lost.to_string(),
@@ -343,6 +347,7 @@ impl<R: Replication> DataSimulation<R> {
         let settings = self.invariants.settings;
         self.nodes.note(None, || format!("{settings:?}"));
         let mut request = create_topic_request(TOPIC, 1 + self.nodes.rng.index(3) as i32);
+        request.topics[0].replication_factor = settings.replication_factor as i16;
         request.topics[0].configs = vec![
             topic_config("min.insync.replicas", settings.min_isr),
             topic_config("unclean.leader.election.enable", settings.allows_unclean_election),
@@ -375,7 +380,9 @@ impl<R: Replication> DataSimulation<R> {
             let are_equal = logs
                 .iter()
                 .all(|log| log.entries == logs[0].entries && log.high_watermark > last_committed);
-            if (isr_size != 3 || logs.len() != 3 || !are_equal) && !self.waits_for_dead_broker(id) {
+            let factor = self.invariants.settings.replication_factor;
+            let is_in_sync = isr_size == factor && logs.len() == factor && are_equal;
+            if !is_in_sync && !self.waits_for_dead_broker(id) {
                 return Ok(false);
             }
         }

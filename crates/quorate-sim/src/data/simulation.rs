@@ -77,6 +77,8 @@ pub(super) struct DataSimulation<R: Replication> {
     /// Whether the controller restores replicas.
     pub(super) has_repair: bool,
     pub(super) replaced_replicas: u64,
+    /// For each replica that is being added, the end of the writes that were committed before.
+    pub(super) ends_to_copy: BTreeMap<(PartitionId, NodeId), Offset>,
     /// The faults are ended after one in this many; never if it is zero.
     pub(super) repair_one_in: u64,
     /// Whether the next leader whose ISR grows is cut off before it learns of that.
@@ -117,6 +119,7 @@ impl<R: Replication> DataSimulation<R> {
             disaster: None,
             has_repair: false,
             replaced_replicas: 0,
+            ends_to_copy: BTreeMap::new(),
             repair_one_in: [2, 3, 0][nodes.rng.index(3)],
             is_expansion_hidden: false,
             lost_disks: 0,
@@ -166,7 +169,7 @@ impl<R: Replication> DataSimulation<R> {
             if self.has_repair {
                 let images: Vec<_> =
                     self.nodes.cluster.invariants.images_since(checked_end).cloned().collect();
-                images.windows(2).try_for_each(|pair| self.check_removals(&pair[0], &pair[1]))?;
+                images.windows(2).try_for_each(|pair| self.check_repair(&pair[0], &pair[1]))?;
             }
             self.on_metadata_committed()?;
         }
@@ -194,6 +197,9 @@ impl<R: Replication> DataSimulation<R> {
             let partition = &change.partition;
             self.nodes.note(None, || format!("partition {}: {partition:?}", id.index));
             self.check_logs(id)?;
+            if self.invariants.has_pending_election(id) {
+                self.forget_copied_ends(id);
+            }
             if self.is_expansion_hidden
                 && let (Some(leader), Some(member)) = (partition.leader, change.new_member)
             {

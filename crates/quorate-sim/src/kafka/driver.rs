@@ -41,7 +41,8 @@ pub struct RunOptions {
     /// recoveries, and several lost disks.
     pub has_unsafe_settings: bool,
     /// With data, but without a manager or a disaster: whether brokers die for good and are
-    /// drained, and the controller moves their replicas; off by default.
+    /// drained, and the controller moves their replicas; off by default. Half of these runs also
+    /// choose the number of replicas and forced elections, which can lose writes.
     pub has_repair: bool,
 
     /// With shards: whether the run ends with the liveness phase, in which faults last and no
