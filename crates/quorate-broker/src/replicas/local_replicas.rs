@@ -735,7 +735,6 @@ impl LocalReplicas {
             follower: self.broker,
             follower_epoch: epoch,
             is_in_isr,
-            is_being_added: partition.adding.contains(&self.broker),
         })
     }
 
@@ -839,6 +838,7 @@ impl LocalReplicas {
         let configs = self.image.configs().entries(&topic);
 
         replica.is_in_storage = true;
+        let partition = self.image.topics().partition(id);
         let closed = self.closed.0.get(&id).copied().filter(|_| !self.incomplete.contains(&id));
         Some(AssignedReplica {
             partition: id,
@@ -846,6 +846,8 @@ impl LocalReplicas {
             directory,
             leader_epoch: replica.leader_epoch,
             role: replica.role.clone(),
+            is_unfinished_copy: partition
+                .is_some_and(|state| state.is_unfinished_copy(self.broker)),
             closed,
             description: (replica.is_leaderless || closed.is_some()).then(Default::default),
             configs: configs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),

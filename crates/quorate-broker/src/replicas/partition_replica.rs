@@ -99,8 +99,9 @@ pub enum Unapplied {
 ///    longer knows the earlier epochs (KAFKA-12996).
 /// 8. The follower never truncates past its checkpoint or its start, because it could not rebuild
 ///    its state. It installs a snapshot instead, and acknowledges nothing until then.
-/// 9. A replica that a reassignment adds syncs before each fetch that could add it to the ISR. The
-///    old replica is deleted then, so a power failure could otherwise cost entries of any age.
+/// 9. A replica that a reassignment adds syncs before each fetch that could add it to the ISR, and
+///    before it can win an election. The old replica is deleted then, so a power failure could
+///    otherwise cost entries of any age.
 ///
 /// [`PartitionIsr`](super::PartitionIsr) has the rules for the ISR and the high watermark.
 #[derive(Debug)]
@@ -120,6 +121,7 @@ pub struct PartitionReplica<L> {
     released_end: Offset,
     /// The number of snapshots that this follower has installed since it last caught up.
     install_count: u64,
+    is_unfinished_copy: bool,
     /// The end of the log at the last sync of rule 9.
     synced_end: LogPosition,
     has_failed: bool,
@@ -149,6 +151,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             sent_high_watermarks: BTreeMap::new(),
             released_end: Offset::ZERO,
             install_count: 0,
+            is_unfinished_copy: false,
             synced_end: LogPosition::default(),
             has_failed: false,
             is_closed: false,
@@ -184,6 +187,11 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         self.leader_epoch = assigned.leader_epoch;
         self.set_role(assigned.role.clone());
 
+        // Rule 9. The copy may have been elected, or an earlier process may have left it unsynced.
+        self.is_unfinished_copy |= assigned.is_unfinished_copy;
+        let _ = self.sync_unfinished_copy();
+        self.is_unfinished_copy = assigned.is_unfinished_copy;
+
         // A leader below the minimum ISR cannot learn from its followers what is committed.
         if let Some(closed) = assigned.closed
             && closed.end == self.log.end()
@@ -200,9 +208,6 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         if let ReplicaRole::Leader(isr) = &self.role {
             isr.start(self.log.end(), self.high_watermark);
         }
-
-        // An earlier process or an earlier leader may have left a complete log that is not synced.
-        let _ = self.sync_before_joining();
     }
 
     /// Stops leading and following, and syncs the log. From now on every method that would read or
@@ -753,7 +758,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         self.high_watermark = position.offset;
         self.install_count += 1;
         self.fetch_error = None;
-        self.sync_before_joining()
+        self.sync_unfinished_copy()
     }
 
     /// Returns the position of a snapshot, if the replica needs one.
@@ -820,7 +825,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         self.call_log(|log| log.checked_append(&entries))?;
         if end >= high_watermark {
             self.install_count = 0;
-            self.sync_before_joining()?;
+            self.sync_unfinished_copy()?;
         }
 
         // Rule 5.
@@ -830,13 +835,10 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     }
 
     /// Rule 9.
-    fn sync_before_joining(&mut self) -> Result<(), ErrorCode> {
-        let ReplicaRole::Follower(FollowedLeader {
-            is_being_added: true, is_in_isr: false, ..
-        }) = self.role
-        else {
+    fn sync_unfinished_copy(&mut self) -> Result<(), ErrorCode> {
+        if !self.is_unfinished_copy {
             return Ok(());
-        };
+        }
 
         // The next fetch would acknowledge the entries, so no error of this sync is temporary.
         let synced_end = self.synced_end;

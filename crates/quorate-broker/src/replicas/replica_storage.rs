@@ -112,6 +112,11 @@ pub struct AssignedReplica {
     pub leader_epoch: LeaderEpoch,
     /// Whether the replica leads or follows.
     pub role: ReplicaRole,
+    /// Whether a reassignment is adding this replica, and waits for it. The old replica is deleted
+    /// as soon as this one is in the ISR. So sync the log before each fetch that could add it to
+    /// the ISR, and when it gets another role. [`PartitionReplica`](super::PartitionReplica) does
+    /// that.
+    pub is_unfinished_copy: bool,
     /// The configurations that are set for the topic, without defaults.
     pub configs: BTreeMap<String, String>,
     /// What the last clean stop has left, until the broker has compared the log with it.
@@ -151,8 +156,4 @@ pub struct FollowedLeader {
     /// Whether this broker is in the ISR. A follower outside the ISR must keep reporting to the
     /// leader, also when there is nothing to copy.
     pub is_in_isr: bool,
-    /// Whether a reassignment is adding this replica. The old replica is deleted as soon as this
-    /// one is in the ISR, so sync the log before each fetch that could add it to the ISR.
-    /// [`PartitionReplica`](super::PartitionReplica) does that.
-    pub is_being_added: bool,
 }

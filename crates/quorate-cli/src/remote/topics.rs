@@ -195,7 +195,10 @@ impl DescribeTopics {
             output::print_json(&shown.iter().map(topic_json).collect::<Vec<_>>());
         } else {
             for topic in &shown {
-                output::print_text(topic_text(topic));
+                // A partition that is moving lists its old and its new replicas, and a broker's
+                // response does not say which partitions move.
+                let counts = topic.partitions.iter().map(|partition| partition.replica_nodes.len());
+                output::print_text(topic_text(topic, counts.min().unwrap_or(0)));
             }
         }
         Ok(is_success)
@@ -220,7 +223,11 @@ impl DescribeTopics {
                 (false, true) => {
                     values.push(to_value(topic_json(&describe_replicas(&image, topic)))?)
                 }
-                (false, false) => output::print_text(topic_text(&describe_replicas(&image, topic))),
+                (false, false) => {
+                    let factor =
+                        topic.partition(0).map_or(0, |first| first.target_replicas().len());
+                    output::print_text(topic_text(&describe_replicas(&image, topic), factor));
+                }
             }
         }
         if self.json {
@@ -272,13 +279,8 @@ fn join_ids(ids: &[i32]) -> String {
     if ids.is_empty() { "–".into() } else { ids.join(",") }
 }
 
-fn topic_text(topic: &DescribeTopicPartitionsResponseTopic) -> String {
+fn topic_text(topic: &DescribeTopicPartitionsResponseTopic, factor: usize) -> String {
     let name = output::escape_invisible(topic.name.as_deref().unwrap_or_default());
-
-    // A partition that is moving lists its old and its new replicas, and the response does not say
-    // which partitions move.
-    let counts = topic.partitions.iter().map(|partition| partition.replica_nodes.len());
-    let factor = counts.min().unwrap_or(0);
     let head = format!(
         "{name}  id {}, {} partitions, replication factor {factor}\n",
         topic.topic_id,

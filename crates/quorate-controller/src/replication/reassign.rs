@@ -28,7 +28,7 @@ use super::election::Election;
 use super::leader_and_isr::PartitionChangeCache;
 use super::multi_step_requests::{handle_each_in_steps, results_of_earlier_steps};
 use super::replica_assignment::check_replica_assignment;
-use super::unclean_recovery::{has_repair_key, is_unfinished_copy};
+use super::unclean_recovery::has_repair_key;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError};
 use crate::partitions::active_brokers::ActiveBrokers;
@@ -135,7 +135,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         // An unfinished copy goes at once, or the replicas would grow with each attempt. A member
         // of the ISR or the ELR has all committed records, so it stays until the completion.
-        if is_unfinished_copy(before, replaced) {
+        if before.is_unfinished_copy(replaced) {
             removing.retain(|node| *node != replaced);
         }
 
@@ -287,15 +287,39 @@ fn change_reassignment<'a>(
         return Err(ApiError::new(ErrorCode::InvalidReplicationFactor, message));
     }
 
-    // Among the removed replicas, an election could no longer tell an unfinished copy from an older
-    // replica. Without a leader the copy stays, because it may be all that is left.
     let (mut removing, adding) = removing_and_adding(before, target);
-    if has_repair_key(image) && before.leader.is_some() {
-        removing.retain(|node| !is_unfinished_copy(before, *node));
+    if has_repair_key(image) {
+        drop_unfinished_copies(image, before, &mut removing)?;
     }
 
     let replicas = target.iter().chain(&removing).copied().collect();
     Ok(PartitionChangeBuilder::new(id, before).target_assignment(replicas, removing, adding))
+}
+
+/// Removes unfinished copies at once. Among the removed replicas, an election could no longer tell
+/// such a copy from an older replica.
+///
+/// # Errors
+/// If the partition has no leader, because the copy may be all that is left of it.
+fn drop_unfinished_copies(
+    image: &MetadataImage,
+    before: &Partition,
+    removing: &mut NodeList,
+) -> Result<(), ApiError> {
+    let may_have_data =
+        |node: &&NodeId| before.is_unfinished_copy(**node) && image.broker(**node).is_some();
+    if before.leader.is_none()
+        && let Some(copy) = removing.iter().find(may_have_data)
+    {
+        let message = format!(
+            "The partition has no leader, so the unfinished copy on broker {copy} may be its best \
+             replica. Keep that broker in the target, or elect a leader first."
+        );
+        return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
+    }
+
+    removing.retain(|node| !before.is_unfinished_copy(*node));
+    Ok(())
 }
 
 /// The replicas that a move to `target` removes, and those that it adds.

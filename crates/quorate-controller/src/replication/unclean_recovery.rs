@@ -29,7 +29,8 @@
 //! 8. **An unfinished copy causes no election.** A replica that a reassignment is adding may hold
 //!    almost nothing. So the rules above must choose a winner among the older replicas first, and
 //!    the copy takes its place only with a better log. Otherwise only an operator can elect the
-//!    copy. Kafka lacks this rule, so it holds only in clusters that have the repair's key.
+//!    copy. A copy that is down is awaited only until it is dead, and at most for the timeout.
+//!    Kafka lacks this rule, so it holds only in clusters that have the repair's key.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -264,11 +265,6 @@ pub(super) fn is_current_report(image: &MetadataImage, broker: NodeId, report: &
     })
 }
 
-/// Whether a reassignment is adding the replica, and it may lack committed records.
-pub(super) fn is_unfinished_copy(partition: &Partition, node: NodeId) -> bool {
-    partition.adding.contains(&node) && !partition.is_in_isr(node) && !partition.is_in_elr(node)
-}
-
 /// Whether the repair is on, or has been on and may have left copies behind.
 pub(super) fn has_repair_key(image: &MetadataImage) -> bool {
     image.configs().cluster_config(REPLACE_AFTER_CONFIG).is_some()
@@ -338,7 +334,7 @@ impl<'a> UncleanRecovery<'a> {
 
     /// Whether rule 8 applies to the replica. The last leader had all records, however new it is.
     pub fn is_unfinished_copy(self, node: NodeId) -> bool {
-        is_unfinished_copy(self.partition, node)
+        self.partition.is_unfinished_copy(node)
             && self.last_leader() != Some(node)
             && has_repair_key(self.active.image)
     }
@@ -460,7 +456,16 @@ impl<'a> UncleanRecovery<'a> {
 
         // A placeholder hides that a replica is offline, and will therefore never report.
         let will_report = self.is_running(node) && !self.partition.is_presumed_empty(node);
-        if will_report || !self.is_last_leader_intact() {
+        if will_report {
+            return false;
+        }
+
+        // Rule 8. Without a leader, the repair could never replace a receiver that is gone.
+        let is_copy = self.is_unfinished_copy(node);
+        if is_copy && self.active.image.is_dead(node) {
+            return true;
+        }
+        if !is_copy && !self.is_last_leader_intact() {
             return false;
         }
 

@@ -464,6 +464,16 @@ fn a_dead_receiver_is_dropped_in_the_record_that_adds_the_next_one() {
 }
 
 #[test]
+fn a_drain_whose_only_receiver_dies_is_blocked() {
+    let mut site = Site::new(4);
+    site.mark(1, Some("drain"));
+    site.run(2);
+    site.kill(4);
+    site.expect("+4 2 3 -1");
+    assert_eq!(site.status().blocked[&NodeId(1)].reason, WaitReason::NoReceiver);
+}
+
+#[test]
 fn two_unregistered_brokers_are_replaced_one_after_the_other() {
     let mut site = Site::new(5);
     site.cluster.unregister_broker(1);

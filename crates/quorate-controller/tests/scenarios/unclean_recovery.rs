@@ -1181,3 +1181,29 @@ fn an_operators_election_without_reports_prefers_an_older_replica_to_an_unfinish
     outage.start(2, Stock);
     assert_eq!(outage.force(), Some(2));
 }
+
+#[test]
+fn a_new_target_neither_elects_nor_deletes_an_unfinished_copy_without_a_leader() {
+    let mut outage = Outage::during_copy(true, Some("0"));
+    outage.start(4, SHORT);
+    for target in [&[2, 1], &[3, 1]] {
+        let error = reassign_partition(&mut outage.cluster, "t", Some(target));
+        assert_eq!(error, ErrorCode::InvalidReplicaAssignment);
+    }
+    assert_eq!(reassign_partition(&mut outage.cluster, "t", Some(&[4, 3])), ErrorCode::None);
+    outage.run(10);
+    assert_eq!(outage.leader(), None);
+}
+
+#[test]
+fn a_receiver_that_stays_down_delays_an_election_only_for_the_timeout() {
+    let mut outage = Outage::during_copy(true, Some("0"));
+    outage.cluster.set_topic_config("t", "unclean.leader.election.enable", "false");
+    outage.start(1, SHORT);
+    outage.start(2, LONG);
+    outage.run(50);
+    assert_eq!(outage.leader(), None);
+
+    outage.run(65);
+    assert_eq!(outage.leader(), Some(2));
+}

@@ -94,7 +94,8 @@ fn down_note(image: &MetadataImage, repair: Option<&RepairStatus>, id: NodeId) -
             "The repair is off, so the controller will not replace them; {REPLACE_AFTER_CONFIG} switches it on"
         )
     } else if repair?.leaving_brokers.contains(&id) {
-        format!("Their repair {}", if settings.is_paused { "is paused" } else { "is running" })
+        let is_blocked = repair?.blocked.contains_key(&id);
+        format!("Their repair {}", if is_blocked { "needs an operator" } else { "has begun" })
     } else if let Some(time) = repair?.countdowns.get(&id) {
         let drain = format!(", and `quorate brokers drain {id}` begins it now");
         let drain = if is_registered { drain.as_str() } else { "" };

@@ -142,6 +142,12 @@ impl Partition {
         self.elr.contains(&broker)
     }
 
+    /// Whether a reassignment is adding the replica on `node`, and that replica may still lack
+    /// committed records, because it is in neither the ISR nor the ELR.
+    pub fn is_unfinished_copy(&self, node: NodeId) -> bool {
+        self.adding.contains(&node) && !self.is_in_isr(node) && !self.is_in_elr(node)
+    }
+
     /// Whether the broker's replica has a new disk or has lost entries, and has had no leader to
     /// copy from since. Its directory is a [placeholder](DirectoryId::placeholder) meanwhile.
     pub fn is_presumed_empty(&self, broker: NodeId) -> bool {

@@ -467,12 +467,16 @@ impl PartitionHistory {
         let may_skip = self.is_election_forced
             || (has_older
                 && (settings.allows_unclean_election || self.has_timed_out(now, settings)));
+        // No election waits for ever for a replica that is being added.
+        let skipped = self.unavailable.iter().copied().filter(|node| may_skip || !is_older(node));
+        let skipped = skipped.collect();
+
         self.unclean_elections += u64::from(is_unclean);
         self.replaced.remove(&leader);
         self.losses.pending.push(UnsafeElection {
             epoch: partition.leader_epoch,
             last_leader: last_leader(&self.state),
-            skipped: if may_skip { self.unavailable.clone() } else { BTreeSet::new() },
+            skipped,
             trusts_crashed_leader,
         });
         Ok(())

@@ -77,7 +77,6 @@ pub fn assignment(
             follower: broker,
             follower_epoch: BrokerEpoch(1),
             is_in_isr: isr.contains(&broker),
-            is_being_added: false,
         }),
         None => ReplicaRole::Idle,
     };
@@ -88,6 +87,7 @@ pub fn assignment(
         directory: directory.clone(),
         leader_epoch,
         role,
+        is_unfinished_copy: false,
         configs: Default::default(),
         closed: None,
         description: None,

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use quorate_types::{ErrorCode, LeaderEpoch, MonoTime, Offset, Violation};
 
-use super::replication::{EPOCH, fetch, following, leading, log, replica};
+use super::replication::{EPOCH, assign, assign_copy, fetch, following, leading, log, replica};
 use super::trimming::{TrimmedLog, position};
 use crate::replicas::conformance::{ReplicaLogProperty, ReplicaLogSuite};
 use crate::replicas::*;
@@ -102,9 +102,10 @@ fn a_leaders_batch_and_a_fetch_response_are_one_append_each() {
     assert_eq!([leader.log().append_count, follower.log().append_count], [1, 1]);
 }
 
-fn being_added() -> ReplicaRole {
-    let ReplicaRole::Follower(leader) = following() else { unreachable!() };
-    ReplicaRole::Follower(FollowedLeader { is_in_isr: false, is_being_added: true, ..leader })
+fn unfinished_copy(log: BufferedLog, role: ReplicaRole) -> PartitionReplica<BufferedLog> {
+    let mut copy = replica(log, ReplicaRole::Idle);
+    assign_copy(&mut copy, EPOCH, role, true);
+    copy
 }
 
 #[test]
@@ -112,7 +113,7 @@ fn a_replica_that_is_being_added_syncs_when_it_reaches_the_high_watermark() {
     let mut leader = replica(BufferedLog::default(), leading(EPOCH));
     drop(leader.append_all(vec!["blob".into(); 3]).unwrap());
     let disk = Rc::default();
-    let mut copy = replica(BufferedLog::open(&disk), being_added());
+    let mut copy = unfinished_copy(BufferedLog::open(&disk), following());
 
     let mut synced_ends = Vec::new();
     for _ in 0..3 {
@@ -127,14 +128,27 @@ fn a_replica_that_is_being_added_syncs_when_it_reaches_the_high_watermark() {
 
 #[test]
 fn a_replica_that_is_being_added_syncs_what_an_earlier_process_has_copied() {
-    for (role, synced_end) in [(being_added(), 2), (following(), 0)] {
+    for role in [following(), ReplicaRole::Idle] {
         let disk = Rc::default();
         let mut reopened = BufferedLog::open(&disk);
         reopened.append(&log(&[0, 0])).unwrap();
 
-        drop(replica(reopened, role));
-        assert_eq!(disk.borrow().end(), Offset(synced_end));
+        drop(unfinished_copy(reopened, role));
+        assert_eq!(disk.borrow().end(), Offset(2));
     }
+}
+
+#[test]
+fn an_unfinished_copy_that_is_elected_syncs_before_it_leads() {
+    let disk = Rc::default();
+    let mut copy = unfinished_copy(BufferedLog::open(&disk), following());
+    let (_, request) = copy.fetch_request().unwrap();
+    let result = Ok(FetchedData::Entries { entries: log(&[0, 0]), high_watermark: Offset(9) });
+    copy.handle_fetch_response(ReplicaFetchResponse { request, result }).unwrap();
+    assert_eq!(disk.borrow().end(), Offset::ZERO);
+
+    assign(&mut copy, EPOCH + 1, leading(EPOCH + 1));
+    assert_eq!(disk.borrow().end(), Offset(2));
 }
 
 #[test]

@@ -50,7 +50,6 @@ fn a_replica_is_assigned_again_only_if_its_role_or_epoch_changes() {
         follower: LOCAL_BROKER,
         follower_epoch: BrokerEpoch(test.log.broker_epoch(1)),
         is_in_isr: true,
-        is_being_added: false,
     };
     assert_eq!(test.storage.replicas[&partition_id(1, 0)].role, ReplicaRole::Follower(leader));
 

@@ -49,7 +49,6 @@ pub(super) fn following() -> ReplicaRole {
         follower: NodeId(2),
         follower_epoch: BrokerEpoch(7),
         is_in_isr: true,
-        is_being_added: false,
     })
 }
 
@@ -58,7 +57,17 @@ pub(super) fn assign(
     epoch: i32,
     role: ReplicaRole,
 ) {
+    assign_copy(replica, epoch, role, false);
+}
+
+pub(super) fn assign_copy(
+    replica: &mut PartitionReplica<impl ReplicaLog>,
+    epoch: i32,
+    role: ReplicaRole,
+    is_unfinished_copy: bool,
+) {
     replica.assign(&AssignedReplica {
+        is_unfinished_copy,
         closed: None,
         description: None,
         partition: ID,

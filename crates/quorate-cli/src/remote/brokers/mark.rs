@@ -21,7 +21,7 @@ use super::super::controller_args::ControllerArgs;
 use super::super::rebalance::{drain_obstacles, has_kafka_brokers, name_partitions};
 use crate::output::{self, ErrorLines};
 
-/// How long no replica of a drain moves before the command asks the controller why. The controller
+/// How long a drain shows no progress before the command asks the controller why. The controller
 /// plans within a second.
 const IDLE_DRAIN_TIME: Duration = Duration::from_secs(3);
 
@@ -72,7 +72,7 @@ impl Mark {
 
             if !is_done
                 && idle_since.elapsed() >= IDLE_DRAIN_TIME
-                && is_repair_idle(image, id, mark)
+                && is_moved_by_repair(image, id, mark)
             {
                 check_repair(&health, id).await?;
                 idle_since = Instant::now();
@@ -83,14 +83,13 @@ impl Mark {
     }
 }
 
-/// Whether the controller's repair should move replicas off the broker, but moves none.
-fn is_repair_idle(image: &MetadataImage, id: NodeId, mark: BrokerMark) -> bool {
+/// Whether the controller's repair should be moving replicas off the broker.
+fn is_moved_by_repair(image: &MetadataImage, id: NodeId, mark: BrokerMark) -> bool {
     let settings = image.balancer_settings();
     mark == BrokerMark::Drain
         && settings.replace_after.is_some()
         && !settings.is_paused
         && image.worker(id).is_none()
-        && image.drain_progress(id).moving == 0
 }
 
 /// Fails if the active controller says that the drain cannot go on without an operator.

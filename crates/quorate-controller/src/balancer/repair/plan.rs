@@ -90,7 +90,10 @@ pub(super) fn compute(context: &PlanContext, input: &RepairInput) -> RepairPlan 
                 let separator = if details.is_empty() { "" } else { ": " };
                 let example =
                     || shorten(&format!("{}-{}{separator}{details}", topic.name(), id.index));
-                let leaving = to_replace.iter().filter(|node| input.brokers.leaving.contains(node));
+
+                // A drain also waits if the receiver of its replica has to be replaced.
+                let waiting = to_replace.iter().chain(&partition.removing);
+                let leaving = waiting.filter(|node| input.brokers.leaving.contains(node));
                 plan.add_wait(reason, leaving.copied(), example);
             }
         }
