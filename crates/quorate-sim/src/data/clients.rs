@@ -47,9 +47,14 @@ pub(super) struct PendingAppend {
 impl<R: Replication> DataSimulation<R> {
     /// Starts the producers of the partitions that have none yet.
     pub(super) fn start_producers(&mut self) {
-        for producer in self.producers.len()..self.partitions.len() * PRODUCERS_PER_PARTITION {
+        let has_producer =
+            |id: &PartitionId| self.producers.iter().any(|producer| producer.partition == *id);
+        let new: Vec<_> = self.partitions.iter().copied().filter(|id| !has_producer(id)).collect();
+
+        for partition in new.into_iter().flat_map(|id| [id; PRODUCERS_PER_PARTITION]) {
+            let producer = self.producers.len();
             self.producers.push(Producer {
-                partition: self.partitions[producer / PRODUCERS_PER_PARTITION],
+                partition,
                 next_write: ClientWrite { client: producer as i64, sequence: 0 },
                 writes: Vec::new(),
                 awaited_responses: 0,
