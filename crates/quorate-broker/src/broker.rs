@@ -292,7 +292,7 @@ impl Broker {
     /// Reports the result of a storage job. Drain the outputs with [`poll`](Broker::poll)
     /// afterwards.
     pub fn on_storage_job_done(&mut self, now: MonoTime, result: StorageJobResult) {
-        self.replicas.on_job_done(result);
+        self.replicas.on_job_done(now, result);
         if self.replicas.log_reporter.has_unsent_reports() {
             self.lifecycle.schedule_request_immediately(now);
         }
@@ -465,7 +465,10 @@ impl Broker {
                     if let Request::BrokerHeartbeat(heartbeat) = &mut request {
                         match &mut self.shards {
                             Some(shards) => shards.add_to_heartbeat(id, heartbeat),
-                            None => self.replicas.log_reporter.add_to_heartbeat(id, heartbeat),
+                            None => {
+                                self.replicas.log_reporter.add_to_heartbeat(id, heartbeat);
+                                self.replicas.disk_reporter.add_to_heartbeat(now, heartbeat);
+                            }
                         }
 
                         let config = self.lifecycle.config();
@@ -572,7 +575,9 @@ impl Broker {
                     );
                     self.outputs.push_back(BrokerOutput::Warning(text));
                 }
-                ReplicasOutput::ReplicaOffline(text) | ReplicasOutput::EntriesLost(text) => {
+                ReplicasOutput::ReplicaOffline(text)
+                | ReplicasOutput::EntriesLost(text)
+                | ReplicasOutput::DiskProblem(text) => {
                     self.outputs.push_back(BrokerOutput::Warning(text));
                 }
                 ReplicasOutput::UnknownReplicas(replicas) => {
@@ -601,6 +606,7 @@ impl Broker {
         if self.has_requested_unfencing
             || !self.is_recovered
             || self.replicas.log_reporter.has_unsent_reports()
+            || (!self.is_worker() && self.replicas.disk_reporter.is_awaiting_first_result())
         {
             return false;
         }

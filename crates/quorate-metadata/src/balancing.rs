@@ -16,7 +16,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use quorate_protocol::extensions::BrokerLabels;
-use quorate_types::{Address, NodeId};
+use quorate_types::{Address, DiskSpace, NodeId};
 
 use crate::{ConfigKind, ConfigResource, MetadataImage};
 
@@ -62,6 +62,8 @@ pub const BALANCER_CONFIG_PREFIX: &str = "quorate.balancer.";
 pub const PAUSED_CONFIG: &str = "quorate.balancer.paused";
 /// The key of [`BalancerSettings::replace_after`].
 pub const REPLACE_AFTER_CONFIG: &str = "quorate.balancer.replace.after.ms";
+/// The key of [`BalancerSettings::disk_reserve_percent`].
+pub const DISK_RESERVE_CONFIG: &str = "quorate.balancer.disk.reserve.percent";
 
 /// The valid values of [`BalancerSettings::replace_after`] and [`BalancerSettings::copy_timeout`].
 pub const REPAIR_TIMES: RangeInclusive<Duration> =
@@ -188,8 +190,11 @@ pub struct BalancerSettings {
     /// does not.
     pub replace_after: Option<Duration>,
     /// `receiver.copies.max`: the maximum number of such replicas that one broker copies at a time.
-    /// By default 2.
+    /// A replica below 16 MiB counts as a fraction. By default 2.
     pub max_receiver_copies: usize,
+    /// `disk.reserve.percent`: how much of each directory no copy may take, from 0 to 50. It also
+    /// applies while the repair is off. By default 10; with 0 nothing guards the disks.
+    pub disk_reserve_percent: u32,
     copy_timeout: Option<Duration>,
 }
 
@@ -206,18 +211,29 @@ impl Default for BalancerSettings {
             leader_return_delay: Duration::from_secs(60),
             replace_after: None,
             max_receiver_copies: 2,
+            disk_reserve_percent: 10,
             copy_timeout: None,
         }
     }
 }
 
 impl BalancerSettings {
-    /// `copy.timeout.ms`: how long a new replica may need to get in sync before the controller
+    /// `copy.timeout.ms`: how long a copy may show no progress before the controller
     /// tries another broker. By default the larger of [`replace_after`](Self::replace_after) and
     /// five minutes.
     pub fn copy_timeout(&self) -> Duration {
         let default = self.replace_after.unwrap_or_default().max(MIN_DEFAULT_COPY_TIMEOUT);
         self.copy_timeout.unwrap_or(default)
+    }
+
+    /// The bytes of a directory that no copy may take.
+    pub fn disk_reserve(&self, space: DiskSpace) -> u64 {
+        (u128::from(space.total_bytes) * u128::from(self.disk_reserve_percent) / 100) as u64
+    }
+
+    /// Whether a directory has less than its [reserve](Self::disk_reserve) free.
+    pub fn is_full(&self, space: DiskSpace) -> bool {
+        space.available_bytes < self.disk_reserve(space)
     }
 
     /// Sets the value of a key without its prefix.
@@ -242,10 +258,11 @@ impl BalancerSettings {
             }
             "receiver.copies.max" => self.max_receiver_copies = count()?,
             "copy.timeout.ms" => self.copy_timeout = repair_time()?,
+            "disk.reserve.percent" => self.disk_reserve_percent = parse_number(value, 0..=50)?,
             _ => {
                 return Err("the balancer has only the settings paused, interval.ms, fill.delay.ms, moves.max, \
                             worker.moves.max, leader.moves.max, leader.return.enable, leader.return.delay.ms, \
-                            replace.after.ms, receiver.copies.max and copy.timeout.ms"
+                            replace.after.ms, receiver.copies.max, copy.timeout.ms and disk.reserve.percent"
                     .to_owned());
             }
         }

@@ -19,6 +19,7 @@
 mod address;
 mod backoff;
 mod control_record;
+mod disk_space;
 mod epoch_history;
 mod error;
 mod id;
@@ -39,6 +40,7 @@ pub use self::uuid::{InvalidUuid, Uuid};
 pub use address::{Address, InvalidAddress};
 pub use backoff::Backoff;
 pub use control_record::{ControlRecord, KRaftVersion};
+pub use disk_space::DiskSpace;
 pub use epoch_history::{EpochHistory, EpochStart};
 pub use error::ErrorCode;
 pub use id::{

@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::task::Waker;
 use std::time::Duration;
 
+use quorate_metadata::balancing::{BrokerMark, DISK_RESERVE_CONFIG};
 use quorate_metadata::{
     ConfigKind, ConfigResource, Delta, ImageSection, MetadataImage, Partition, PartitionId,
 };
@@ -21,6 +22,7 @@ use quorate_types::{
     Address, BrokerEpoch, DirectoryId, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset,
 };
 
+use super::disk_reporter::{DiskReporter, ReplicaLists, RunningMeasurement};
 use super::found_replicas::choose_directories;
 use super::isr_shrink_log::IsrShrinkLog;
 use super::log_reporter::LogReporter;
@@ -29,8 +31,8 @@ use super::removals::RemovalContext;
 use super::replica_directory::ReplicaDirectories;
 use super::storage_jobs::{Job, Removal};
 use super::{
-    AssignedReplica, FollowedLeader, PartitionIsr, RemovalReason, ReplicaDirectory, ReplicaRole,
-    ReplicaStorageConfig, SharedIsr, StorageJob, StorageJobResult,
+    AssignedReplica, DirectoryUsage, FollowedLeader, PartitionIsr, RemovalReason, ReplicaDirectory,
+    ReplicaRole, ReplicaStorageConfig, SharedIsr, StorageJob, StorageJobResult,
 };
 use crate::clean_shutdown::ClosedReplicas;
 use crate::isr::{CommittedIsr, IsrChange};
@@ -67,6 +69,8 @@ pub(crate) enum ReplicasOutput {
     ReplicaOffline(String),
     /// Log that a replica has less than the last clean stop has left.
     EntriesLost(String),
+    /// Log that a directory is full, or cannot be measured.
+    DiskProblem(String),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,6 +88,7 @@ enum RunningJob {
     Recover,
     /// Holds the [`ReplicasOutput::Applied`] to emit when the job is done.
     Assign(ReplicasOutput),
+    Measure(Box<RunningMeasurement>),
     Close,
 }
 
@@ -114,6 +119,8 @@ pub struct LocalReplicas {
     is_repaired: bool,
     image: MetadataImage,
     image_end: Offset,
+    /// The end of the metadata whose jobs the storage has done.
+    applied_end: Offset,
     directories: ReplicaDirectories,
     replicas: BTreeMap<PartitionId, Replica>,
     /// The partitions led here whose ISR lacks a replica. They are updated when brokers change.
@@ -127,11 +134,14 @@ pub struct LocalReplicas {
     /// The replicas that have lost entries, while the controller still trusts them.
     incomplete: BTreeSet<PartitionId>,
     pub(crate) log_reporter: LogReporter,
+    pub(crate) disk_reporter: DiskReporter,
     /// The changes for the next Assign.
     to_remove: Vec<Removal>,
     to_assign: BTreeSet<PartitionId>,
     removals: RemovalContext,
     running_job: Option<RunningJob>,
+    /// Whether the last job was an Assign, so that a measurement may go before the next one.
+    has_just_assigned: bool,
     next_lag_check: Option<MonoTime>,
     isr_shrinks: IsrShrinkLog,
     notifications: Notifications,
@@ -154,6 +164,7 @@ impl LocalReplicas {
             is_repaired: was_closed_cleanly,
             image: MetadataImage::default(),
             image_end: Offset::ZERO,
+            applied_end: Offset::ZERO,
             directories: ReplicaDirectories::new(
                 &config.directories,
                 was_closed_cleanly,
@@ -165,10 +176,12 @@ impl LocalReplicas {
             closed: ClosedReplicas::default(),
             incomplete: BTreeSet::new(),
             log_reporter: LogReporter::default(),
+            disk_reporter: DiskReporter::default(),
             to_remove: Vec::new(),
             to_assign: BTreeSet::new(),
             removals: RemovalContext::default(),
             running_job: None,
+            has_just_assigned: false,
             next_lag_check: None,
             isr_shrinks: IsrShrinkLog::default(),
             outputs: VecDeque::new(),
@@ -251,6 +264,7 @@ impl LocalReplicas {
     /// Removes followers that lag, and handles the notifications of the storage.
     pub(crate) fn tick(&mut self, now: MonoTime) {
         self.isr_shrinks.tick(now, self.broker);
+        self.disk_reporter.tick(now);
 
         let max_lag = self.config.max_replica_lag_time;
         if self.phase == Phase::Running && self.next_lag_check.is_none_or(|at| at <= now) {
@@ -335,7 +349,8 @@ impl LocalReplicas {
         if !self.notifications.is_empty() {
             return Some(MonoTime::ZERO);
         }
-        self.next_lag_check
+        let of_disks = self.disk_reporter.deadline().filter(|_| self.phase == Phase::Running);
+        self.next_lag_check.into_iter().chain(of_disks).min()
     }
 
     pub(crate) fn poll(&mut self) -> Option<ReplicasOutput> {
@@ -348,10 +363,16 @@ impl LocalReplicas {
             return None;
         }
 
+        // Roles are more urgent than a measurement, but a stream of them must not prevent it.
+        let may_measure = self.has_just_assigned || !self.has_changes();
         let (job, running) = match self.phase {
             Phase::Recovering => {
                 let directories = self.directories().cloned().collect();
                 (Job::Recover { directories, assigned: self.assigned() }, RunningJob::Recover)
+            }
+            Phase::Running if may_measure && self.disk_reporter.is_due() => {
+                let (job, running) = self.begin_measurement();
+                (job, RunningJob::Measure(Box::new(running)))
             }
             Phase::Running if self.has_changes() => {
                 (self.take_changes(), RunningJob::Assign(self.applied()))
@@ -362,11 +383,12 @@ impl LocalReplicas {
             }
             Phase::WaitingForRegistration | Phase::Running | Phase::Closed => return None,
         };
+        self.has_just_assigned = matches!(running, RunningJob::Assign(_));
         self.running_job = Some(running);
         Some(StorageJob(job))
     }
 
-    pub(crate) fn on_job_done(&mut self, result: StorageJobResult) {
+    pub(crate) fn on_job_done(&mut self, now: MonoTime, result: StorageJobResult) {
         // A replica that has failed during the job must not count as a log that cannot report.
         self.handle_notifications();
         for replica in &result.described {
@@ -381,15 +403,82 @@ impl LocalReplicas {
                 self.is_repaired |= !self.has_changes();
             }
             Some(RunningJob::Assign(mut applied)) => {
-                if let ReplicasOutput::Applied { is_recovered, .. } = &mut applied {
+                if let ReplicasOutput::Applied { end, is_recovered, .. } = &mut applied {
+                    self.applied_end = *end;
                     *is_recovered &= self.incomplete.is_empty();
                 }
                 self.outputs.push_back(applied);
+            }
+            Some(RunningJob::Measure(running)) => {
+                return self.on_measured(now, *running, result.measured);
             }
             Some(RunningJob::Close) => self.phase = Phase::Closed,
             Some(RunningJob::Recover) | None => {}
         }
         self.report_if_applied();
+    }
+
+    fn begin_measurement(&mut self) -> (Job, RunningMeasurement) {
+        let settings = self.image.balancer_settings();
+        let in_storage = |id: PartitionId| {
+            let replica = self.replicas.get(&id).filter(|replica| replica.is_in_storage)?;
+            let is_online = self.directories.is_replica_online(id, replica.directory);
+            is_online.then_some((id, replica.directory))
+        };
+
+        let mut lists = ReplicaLists::default();
+        lists.copies.extend(self.unfinished_copies().filter_map(in_storage));
+        if settings.replace_after.is_some() {
+            let marked = self.image.marked_brokers();
+            let draining: BTreeSet<NodeId> =
+                marked.filter(|(_, mark)| *mark == BrokerMark::Drain).map(|(id, _)| id).collect();
+
+            for (id, partition) in self.image.topics().leaders_on(self.broker) {
+                let is_urgent = partition.isr.len() < partition.replicas.len()
+                    || partition.replicas.iter().any(|node| draining.contains(node));
+                let list = if is_urgent { &mut lists.urgent } else { &mut lists.routine };
+                list.extend(in_storage(id));
+            }
+        }
+        for list in [&mut lists.copies, &mut lists.urgent, &mut lists.routine] {
+            list.sort_unstable();
+        }
+
+        let online = self.directories.iter().filter(|directory| !directory.has_failed());
+        self.disk_reporter.begin(online, &lists, settings, self.applied_end)
+    }
+
+    fn unfinished_copies(&self) -> impl Iterator<Item = PartitionId> {
+        let reassigning = self.image.topics().reassigning();
+        reassigning
+            .filter(|(_, partition)| partition.is_unfinished_copy(self.broker))
+            .map(|(id, _)| id)
+    }
+
+    /// Pauses the copies into directories that have become full, and resumes the others.
+    fn on_measured(
+        &mut self,
+        now: MonoTime,
+        running: RunningMeasurement,
+        result: Result<Option<Vec<DirectoryUsage>>, String>,
+    ) {
+        let were_full = self.disk_reporter.full_directories.clone();
+        let warning = self.disk_reporter.finish(now, running, result);
+        self.outputs.extend(warning.map(ReplicasOutput::DiskProblem));
+        if self.disk_reporter.full_directories == were_full || self.phase != Phase::Running {
+            return;
+        }
+
+        for &directory in self.disk_reporter.full_directories.difference(&were_full) {
+            self.outputs.push_back(ReplicasOutput::DiskProblem(format!(
+                "the log directory {} has less than its reserve free, so copies into it are paused; free some \
+                 space, or lower {DISK_RESERVE_CONFIG}",
+                self.directories.path(directory).display()
+            )));
+        }
+        for id in Vec::from_iter(self.unfinished_copies()) {
+            self.update_replica(id);
+        }
     }
 
     /// Reports the log of a leaderless partition, and compares a log with the last clean stop.
@@ -629,7 +718,8 @@ impl LocalReplicas {
         };
         let named = partition.directory(self.broker);
         if !self.has_replica(id) {
-            let directory = self.directories.choose(named, self.image.broker(self.broker));
+            let full = &self.disk_reporter.full_directories;
+            let directory = self.directories.choose(named, self.image.broker(self.broker), full);
             self.add_replica(id, directory, false);
         }
 
@@ -726,6 +816,14 @@ impl LocalReplicas {
         // A broker that is shutting down cannot join an ISR, so its fetches would be of no use.
         let is_in_isr = partition.is_in_isr(self.broker);
         if self.is_shutting_down && !is_in_isr {
+            return ReplicaRole::Idle;
+        }
+
+        // A copy must not fill the disk that the other replicas need. The broker decides this
+        // itself, because the controller may be unreachable, or may not have begun the copy.
+        if partition.is_unfinished_copy(self.broker)
+            && self.disk_reporter.full_directories.contains(&self.replicas[&id].directory)
+        {
             return ReplicaRole::Idle;
         }
 
@@ -868,8 +966,10 @@ impl LocalReplicas {
 
     /// Reports the offset of the image if the storage has nothing left to do for that image.
     fn report_if_applied(&mut self) {
-        let is_idle = self.running_job.is_none() && !self.has_changes();
+        let is_applying = !matches!(self.running_job, None | Some(RunningJob::Measure(_)));
+        let is_idle = !is_applying && !self.has_changes();
         if is_idle && matches!(self.phase, Phase::WaitingForRegistration | Phase::Running) {
+            self.applied_end = self.image_end;
             self.outputs.push_back(self.applied());
         }
     }

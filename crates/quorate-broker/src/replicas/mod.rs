@@ -11,10 +11,12 @@
 //! |---|---|---|
 //! | Recover | once, when the metadata contains the registration of this process | [`recover`](ReplicaStorage::recover) for each directory |
 //! | Assign | replicas were added or removed, or have another role or configuration | [`remove`](ReplicaStorage::remove), then [`assign`](ReplicaStorage::assign) for leaders, then for the others |
+//! | Measure | about once a second, if the storage measures | [`measure`](ReplicaStorage::measure) for each directory |
 //! | Close | the broker stops | [`close`](ReplicaStorage::close) for each directory |
 //!
 //! - Changes that arrive during a job are merged into the next job.
-//! - The broker requests unfencing after Recover, the first Assign, and its reports of the logs.
+//! - The broker requests unfencing after Recover, the first Assign, and its reports of the logs. It
+//!   also waits up to three seconds for the first measurement.
 //! - A heartbeat reports an offset of the metadata only when the jobs up to that offset are done.
 //!   The controller grants a shutdown when all brokers report the offset that has moved the
 //!   leaderships.
@@ -31,6 +33,10 @@
 //! If a replica has two copies, the broker uses the copy that the metadata names, and logs the
 //! other copy. While a directory is offline at the start, a replica that may be in that directory
 //! stays offline: an empty or older copy in its place could become the leader.
+//!
+//! A directory is *full* if its measurement shows less than the reserve free, which is 10 % by
+//! default. A replica that a reassignment is adding to a full directory is `Idle`, unless it is in
+//! the ISR or the ELR already.
 //!
 //! # Failed replicas
 //! An error or a panic in `assign`
@@ -73,6 +79,7 @@ mod checked_log;
 mod config;
 #[cfg(feature = "conformance")]
 pub mod conformance;
+mod disk_reporter;
 mod found_replicas;
 mod isr_shrink_log;
 mod local_replicas;
@@ -102,7 +109,7 @@ pub use replica_fetch::{
 };
 pub use replica_log::{EpochEnd, LogEntry, LogPosition, ReplicaLog};
 pub use replica_storage::{
-    AssignedReplica, FollowedLeader, RemovalReason, ReplicaRole, ReplicaStorage,
+    AssignedReplica, DirectoryUsage, FollowedLeader, RemovalReason, ReplicaRole, ReplicaStorage,
 };
 pub use shared_isr::SharedIsr;
 pub use storage_jobs::{StorageJob, StorageJobResult};

@@ -175,11 +175,13 @@ impl ReplicaDirectories {
     }
 
     /// The directory for a new replica: the directory that the metadata names, or else the
-    /// directory with the fewest replicas. Cordoned directories are the last choice (KIP-1066).
+    /// directory with the fewest replicas. Cordoned directories are the last choice (KIP-1066),
+    /// and `full` directories the last but one.
     pub(super) fn choose(
         &self,
         named: Option<DirectoryId>,
         registration: Option<&BrokerRegistration>,
+        full: &BTreeSet<DirectoryId>,
     ) -> DirectoryId {
         if let Some(named) = named.filter(|named| self.is_online(*named)) {
             return named;
@@ -189,7 +191,9 @@ impl ReplicaDirectories {
         self.by_id
             .iter()
             .filter(|(_, (directory, _))| !directory.has_failed())
-            .min_by_key(|(id, (_, count))| (cordoned.unwrap_or_default().contains(id), *count))
+            .min_by_key(|(id, (_, count))| {
+                (cordoned.unwrap_or_default().contains(id), full.contains(id), *count)
+            })
             .map_or(DirectoryId::LOST, |(id, _)| *id)
     }
 

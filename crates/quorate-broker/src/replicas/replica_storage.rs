@@ -5,7 +5,7 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 
 use quorate_metadata::PartitionId;
-use quorate_types::{BrokerEpoch, LeaderEpoch, NodeId};
+use quorate_types::{BrokerEpoch, DiskSpace, LeaderEpoch, NodeId};
 
 use super::log_reporter::LogDescription;
 use super::{ReplicaDirectory, SharedIsr};
@@ -14,9 +14,9 @@ use crate::clean_shutdown::ClosedReplica;
 /// Stores a broker's replicas, and starts and stops their fetchers.
 ///
 /// The methods are called one at a time and may block. An error or a panic in `assign` takes that
-/// replica offline. In any other method, an error or a panic takes the whole directory offline. To
-/// test your implementation, use the module `conformance`, which needs the Cargo feature of that
-/// name.
+/// replica offline, and one in `measure` is only logged. In any other method, an error or a panic
+/// takes the whole directory offline. To test your implementation, use the module `conformance`,
+/// which needs the Cargo feature of that name.
 #[doc(alias = "LogManager")]
 pub trait ReplicaStorage: Send {
     /// Returns the replicas that exist in a directory. The broker calls this method once for each
@@ -80,6 +80,45 @@ pub trait ReplicaStorage: Send {
     /// # Errors
     /// If the directory cannot be used. The stop is not marked as clean then.
     fn close(&mut self, directory: &ReplicaDirectory) -> io::Result<()>;
+
+    /// Measures the space of a directory, and the sizes of `replicas`, which are assigned to it.
+    ///
+    /// With these numbers, the controller's repair fills no disk and sees the progress of its
+    /// copies, and the broker pauses copies into a full directory. The default returns `None`,
+    /// which means that this storage measures nothing. If the first call returns `None`, the broker
+    /// makes no further calls.
+    ///
+    /// The broker calls this method before it is unfenced, and then about once a second, with up to
+    /// a few hundred replicas. Assignments wait meanwhile, so do not walk through large trees of
+    /// files, and take no lock that is held during a sync. After a slow call, the broker asks about
+    /// fewer replicas.
+    ///
+    /// `Vfs::space_within` of `quorate-storage` measures the space. Call it after you have read the
+    /// sizes, so that the space includes all their bytes. Brokers that share a disk must each
+    /// report only [their own share](DiskSpace::of_share), or all would count on the same free
+    /// bytes.
+    ///
+    /// # Errors
+    /// If the measurement has failed. Nothing goes offline. After a minute without a good
+    /// measurement, the controller treats the broker as one that measures nothing.
+    fn measure(
+        &mut self,
+        directory: &ReplicaDirectory,
+        replicas: &[PartitionId],
+    ) -> io::Result<Option<DirectoryUsage>> {
+        let _ = (directory, replicas);
+        Ok(None)
+    }
+}
+
+/// The result of [`ReplicaStorage::measure`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DirectoryUsage {
+    /// The capacity and the free bytes of the directory.
+    pub space: DiskSpace,
+    /// The bytes of each requested replica, in the order of the request. They include its
+    /// checkpoint, and the part of a snapshot that it has received so far.
+    pub replica_bytes: Vec<u64>,
 }
 
 /// Why a replica leaves this broker.
@@ -135,7 +174,8 @@ pub enum ReplicaRole {
     /// records that the leader does not have.
     Follower(FollowedLeader),
     /// The replica neither leads nor follows: the partition has no leader, the broker is shutting
-    /// down or has lost its registration, or the replica or its directory has failed.
+    /// down or has lost its registration, or the replica or its directory has failed. A replica
+    /// that is being added is also idle while its directory is full.
     Idle,
 }
 

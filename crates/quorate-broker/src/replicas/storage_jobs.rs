@@ -7,7 +7,9 @@ use std::io;
 use quorate_metadata::PartitionId;
 use quorate_types::{DirectoryId, catch_panic};
 
-use super::{AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage};
+use super::{
+    AssignedReplica, DirectoryUsage, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
+};
 
 /// Work for the storage. [`run`](StorageJob::run) the job and pass the result back to the broker,
 /// which issues no other job until then. The [module](super) lists the jobs.
@@ -19,6 +21,7 @@ pub struct StorageJob(pub(super) Job);
 pub(super) enum Job {
     Recover { directories: Vec<ReplicaDirectory>, assigned: BTreeSet<PartitionId> },
     Assign { removed: Vec<Removal>, assigned: Vec<AssignedReplica> },
+    Measure { directories: Vec<(ReplicaDirectory, Vec<PartitionId>)> },
     Close { directories: Vec<ReplicaDirectory> },
 }
 
@@ -32,11 +35,14 @@ pub struct StorageJobResult {
     pub(super) found: Vec<(PartitionId, DirectoryId)>,
     /// The replicas that Assign has asked to describe their logs.
     pub(super) described: Vec<AssignedReplica>,
+    /// What Measure has found in each of its directories, or why it has failed. `None` if the
+    /// storage measures nothing.
+    pub(super) measured: Result<Option<Vec<DirectoryUsage>>, String>,
 }
 
 impl StorageJob {
-    /// Whether this job assigns and removes replicas. The other jobs recover or close the storage,
-    /// and can take much longer.
+    /// Whether this job assigns and removes replicas. The other jobs measure, recover or close the
+    /// storage. Recovering and closing can take much longer.
     pub fn is_assignment(&self) -> bool {
         matches!(self.0, Job::Assign { .. })
     }
@@ -44,11 +50,12 @@ impl StorageJob {
     /// Calls the methods of `storage` that this job requires, and blocks until they have returned.
     ///
     /// An `assign` that returns an error or panics
-    /// [fails its replica](ReplicaDirectory::fail_replica), and any other call
+    /// [fails its replica](ReplicaDirectory::fail_replica), and any other call except `measure`
     /// [fails its directory](ReplicaDirectory::fail). The remaining calls are still made.
     pub fn run(self, storage: &mut dyn ReplicaStorage) -> StorageJobResult {
         let mut found = Vec::new();
         let mut described = Vec::new();
+        let mut measured = Ok(None);
         match self.0 {
             Job::Recover { directories, assigned } => {
                 for directory in &directories {
@@ -71,13 +78,17 @@ impl StorageJob {
                     }
                 }
             }
+            Job::Measure { directories } => {
+                let each = directories.iter();
+                measured = each.map(|(directory, ids)| measure(storage, directory, ids)).collect();
+            }
             Job::Close { directories } => {
                 for directory in &directories {
                     call(directory, format_args!("close it"), || storage.close(directory));
                 }
             }
         }
-        StorageJobResult { found, described }
+        StorageJobResult { found, described, measured }
     }
 }
 
@@ -106,6 +117,26 @@ fn assign(storage: &mut dyn ReplicaStorage, replica: &AssignedReplica) {
     }
 }
 
+fn measure(
+    storage: &mut dyn ReplicaStorage,
+    directory: &ReplicaDirectory,
+    replicas: &[PartitionId],
+) -> Result<Option<DirectoryUsage>, String> {
+    let usage = catch_failure(|| match storage.measure(directory, replicas)? {
+        Some(usage) if usage.replica_bytes.len() != replicas.len() => {
+            let (returned, requested) = (usage.replica_bytes.len(), replicas.len());
+            Err(io::Error::other(format!(
+                "it has returned {returned} sizes for {requested} replicas"
+            )))
+        }
+        Some(usage) if usage.space.total_bytes == 0 => Err(io::Error::other("its capacity is 0")),
+        usage => Ok(usage),
+    });
+    usage.map_err(|reason| {
+        format!("the storage could not measure {}: {reason}", directory.path().display())
+    })
+}
+
 /// Makes one call to the storage. If the call fails, marks the directory as failed and returns
 /// `None`.
 fn call<T>(
@@ -129,6 +160,7 @@ impl fmt::Display for StorageJob {
             Job::Assign { removed, assigned } => {
                 write!(f, "remove {} and assign {} replicas", removed.len(), assigned.len())
             }
+            Job::Measure { .. } => f.write_str("measure"),
             Job::Close { .. } => f.write_str("close"),
         }
     }

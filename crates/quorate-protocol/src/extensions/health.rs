@@ -67,6 +67,22 @@ pub struct HealthReport {
     pub metadata_end: i64,
     /// The result of the check of brokers and partitions, if it was requested.
     pub metadata: MetadataReport,
+    /// The disks that brokers have reported. Only the active controller knows them.
+    #[field(tag = 0)]
+    pub disks: Vec<BrokerDiskData>,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+/// The directory that a broker has named in its last [`DiskReport`](super::DiskReport).
+#[derive(Debug, Clone, PartialEq, Eq, Fields)]
+pub struct BrokerDiskData {
+    /// The broker.
+    pub broker_id: i32,
+    /// The capacity of the directory.
+    pub total_bytes: i64,
+    /// Its free bytes.
+    pub free_bytes: i64,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

@@ -24,6 +24,7 @@
 //! | 10016 | Fetch between voters | [`FetchWindow`] |
 //! | 10017 | BrokerHeartbeat | [`LogReports`], [`LogReportsResponse`] |
 //! | 10018 | the requests Fetch and FetchSnapshot | [`ObserverIdentity`] |
+//! | 10019 | the request BrokerHeartbeat | [`DiskReport`] |
 //!
 //! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside
 //! Kafka's, because the same code dispatches them: [CallManager](crate::messages::call_manager),
@@ -45,6 +46,7 @@
 mod balancing;
 mod broker_session;
 mod cluster_identity;
+mod disk_report;
 mod health;
 mod log_reports;
 mod quorum;
@@ -55,8 +57,10 @@ mod snapshot;
 pub use balancing::{BrokerLabels, ShardLoad, ShardLoads};
 pub use broker_session::BrokerSession;
 pub use cluster_identity::ClusterIdentity;
+pub use disk_report::{DiskReport, ReplicaSize, TopicSizes};
 pub use health::{
-    HealthReport, HealthRequest, MetadataReport, PartitionExampleData, ProblemData, VoterAddress,
+    BrokerDiskData, HealthReport, HealthRequest, MetadataReport, PartitionExampleData, ProblemData,
+    VoterAddress,
 };
 pub use log_reports::{EpochEndData, LogReport, LogReports, LogReportsResponse};
 pub use quorum::{

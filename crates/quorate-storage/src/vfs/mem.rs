@@ -99,6 +99,13 @@ impl MemVfs {
         self.disk().faults.free_space = bytes;
     }
 
+    /// Gives the disk a size, as if other files took the rest of it, or makes it infinite again.
+    /// Unlike with [`set_space_left`](Self::set_space_left), removing a file frees its bytes, and a
+    /// power failure changes nothing.
+    pub fn set_space(&self, space: Option<DiskSpace>) {
+        self.disk().set_space(space);
+    }
+
     /// After `successful` more syncs of files or directories, the next `failing` syncs fail.
     pub fn fail_syncs(&self, successful: u64, failing: u64) {
         self.disk().faults.failing_syncs = Some((successful, failing));
@@ -179,9 +186,10 @@ impl Vfs for MemVfs {
     }
 
     fn space(&self, _: &Path) -> io::Result<Option<DiskSpace>> {
-        let limit = self.disk().faults.free_space;
-        Ok(limit
-            .map(|left| DiskSpace { available_bytes: left, total_bytes: left.max(TOTAL_BYTES) }))
+        let disk = self.disk();
+        let with_fault =
+            |left| DiskSpace { available_bytes: left, total_bytes: TOTAL_BYTES.max(left) };
+        Ok(disk.faults.free_space.map(with_fault).or_else(|| disk.space()))
     }
 }
 

@@ -19,9 +19,10 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 
-#[cfg(feature = "write")]
 pub use mem::{Crash, MemVfs};
 pub use os::OsVfs;
+#[cfg(feature = "write")]
+pub use quorate_types::DiskSpace;
 
 /// How to open a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,15 +42,6 @@ pub struct DirEntry {
     pub name: String,
     /// Whether the entry is a directory.
     pub is_dir: bool,
-}
-
-/// The size of a file system.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DiskSpace {
-    /// The bytes that this process can still write.
-    pub available_bytes: u64,
-    /// The capacity of the file system in bytes.
-    pub total_bytes: u64,
 }
 
 /// A file system. The module `conformance` checks everything that this crate relies on.
@@ -89,6 +81,26 @@ pub trait Vfs: fmt::Debug + Send + Sync + 'static {
         Ok(None)
     }
 
+    /// The space of a node that may keep `capacity` bytes in the files of `dir`, not counting
+    /// subdirectories. Use a capacity for nodes that share a disk. Without one, the result is the
+    /// [space](Self::space) of the whole disk.
+    fn space_within(&self, dir: &Path, capacity: Option<u64>) -> io::Result<Option<DiskSpace>> {
+        let Some(capacity) = capacity else {
+            return self.space(dir);
+        };
+
+        let mut used = 0u64;
+        for file in self.list(dir)?.into_iter().filter(|entry| !entry.is_dir) {
+            used = used.saturating_add(self.file_size(&dir.join(file.name))?);
+        }
+        Ok(Some(DiskSpace::of_share(capacity, used)))
+    }
+
+    /// The length of a file in bytes, or 0 if the file does not exist.
+    fn file_size(&self, path: &Path) -> io::Result<u64> {
+        zero_if_missing(self.open(path, OpenMode::Read).and_then(|file| file.len()))
+    }
+
     /// The content of a file. The error is `InvalidData` if it is longer than `limit` bytes.
     fn read_all(&self, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
         let file = self.open(path, OpenMode::Read)?;
@@ -102,6 +114,13 @@ pub trait Vfs: fmt::Debug + Send + Sync + 'static {
         let read = read_full(&*file, 0, &mut bytes)?;
         bytes.truncate(read);
         Ok(bytes)
+    }
+}
+
+fn zero_if_missing(size: io::Result<u64>) -> io::Result<u64> {
+    match size {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        size => size,
     }
 }
 

@@ -83,6 +83,11 @@ impl Vfs for OsVfs {
         Ok(Box::new(OsLock(file)))
     }
 
+    /// Needs no file descriptor.
+    fn file_size(&self, path: &Path) -> io::Result<u64> {
+        super::zero_if_missing(std::fs::metadata(path).map(|file| file.len()))
+    }
+
     #[cfg(all(target_os = "linux", feature = "write"))]
     #[allow(clippy::useless_conversion, reason = "the types depend on the platform")]
     fn space(&self, dir: &Path) -> io::Result<Option<super::DiskSpace>> {

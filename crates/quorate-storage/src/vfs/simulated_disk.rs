@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_types::Rng;
+use quorate_types::{DiskSpace, Rng};
 
 const ENOSPC: i32 = 28;
 const EIO: i32 = 5;
@@ -104,6 +104,14 @@ impl NameChange {
     }
 }
 
+/// The size of a finite disk.
+#[derive(Debug, Clone, Copy)]
+struct DiskSize {
+    total_bytes: u64,
+    /// How much of it the files may take.
+    max_file_bytes: u64,
+}
+
 /// Injected faults.
 #[derive(Debug, Default)]
 pub(super) struct DiskFaults {
@@ -128,6 +136,7 @@ pub(super) struct SimulatedDisk {
     next_id: FileId,
     pub(super) locks: BTreeSet<PathBuf>,
     pub(super) faults: DiskFaults,
+    size: Option<DiskSize>,
     pub(super) syncs: u64,
     pub(super) crashes: u64,
 }
@@ -278,8 +287,10 @@ impl SimulatedDisk {
     }
 
     pub(super) fn write(&mut self, id: FileId, position: u64, bytes: &[u8]) -> io::Result<()> {
+        let reusable = self.len(id)?.saturating_sub(position);
+        let room = self.space().map_or(u64::MAX, |space| space.available_bytes + reusable);
         let fits = match &mut self.faults.free_space {
-            None => bytes.len(),
+            None => bytes.len().min(usize::try_from(room).unwrap_or(usize::MAX)),
             Some(space) => {
                 let fits = bytes.len().min(usize::try_from(*space).unwrap_or(usize::MAX));
                 *space -= fits as u64;
@@ -294,6 +305,23 @@ impl SimulatedDisk {
             return Err(io::Error::from_raw_os_error(ENOSPC));
         }
         Ok(())
+    }
+
+    pub(super) fn set_space(&mut self, space: Option<DiskSpace>) {
+        self.size = space.map(|space| DiskSize {
+            total_bytes: space.total_bytes,
+            max_file_bytes: self.file_bytes().saturating_add(space.available_bytes),
+        });
+    }
+
+    pub(super) fn space(&self) -> Option<DiskSpace> {
+        let DiskSize { total_bytes, max_file_bytes } = self.size?;
+        let available_bytes = max_file_bytes.saturating_sub(self.file_bytes()).min(total_bytes);
+        Some(DiskSpace { available_bytes, total_bytes })
+    }
+
+    fn file_bytes(&self) -> u64 {
+        self.files().map(|(_, bytes)| bytes.len() as u64).sum()
     }
 
     pub(super) fn truncate(&mut self, id: FileId, len: u64) -> io::Result<()> {

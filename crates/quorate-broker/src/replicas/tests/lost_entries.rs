@@ -28,7 +28,7 @@ fn start(end: i64) -> (TestReplicas, PartitionReplica<Vec<LogEntry>>) {
         LogEntry { offset: Offset(0), end: Offset(end), epoch: LeaderEpoch(0), data: "".into() };
     let mut replica = PartitionReplica::new(id, &assigned.directory, vec![entry]);
     replica.assign(assigned);
-    test.replicas.on_job_done(result);
+    test.replicas.on_job_done(MonoTime::ZERO, result);
     (test, replica)
 }
 

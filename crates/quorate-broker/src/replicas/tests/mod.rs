@@ -160,7 +160,7 @@ impl TestReplicas {
     }
 
     fn finish_job(&mut self, job: StorageJob) {
-        self.replicas.on_job_done(job.run(&mut self.storage));
+        self.replicas.on_job_done(MonoTime::ZERO, job.run(&mut self.storage));
         self.replicas.tick(MonoTime::ZERO);
     }
 
