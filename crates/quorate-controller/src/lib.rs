@@ -118,8 +118,8 @@ mod scram;
 pub mod shards;
 
 pub use balancer::{
-    BalancerEvent, BalancerState, BalancerStatus, BlockedReplicas, RepairStatus, WaitReason,
-    WaitingPartitions,
+    BalancerEvent, BalancerState, BalancerStatus, BlockedReplicas, DiskStatus, RepairStatus,
+    WaitReason, WaitingPartitions,
 };
 pub use configuration::{LogLevel, Loggers, NodeSetting, TopicConfigKeys};
 pub use context::check_broker_epoch;

@@ -7,7 +7,7 @@ use quorate_protocol::messages::{BrokerHeartbeatRequest, Request, Response};
 use quorate_protocol::records::{MetadataRecord, VersionedRecord};
 use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
 
-use crate::heartbeat::{BrokerHeartbeatManager, BrokerSessionConfig};
+use crate::heartbeat::{BrokerHeartbeatManager, BrokerSessionConfig, ReportedDisks};
 use crate::partitions::isr_removals::IsrRemovals;
 use crate::rejection_log::RejectionLog;
 use crate::replication::election_reasons::UncleanElectionLog;
@@ -30,6 +30,8 @@ pub struct ManagerState {
     pub rejections: RejectionLog,
     /// The logs of the partitions that have no leader.
     pub(crate) reported_logs: ReportedLogs,
+    /// The disks of brokers, and the sizes of partitions.
+    pub(crate) disks: ReportedDisks,
     pub(crate) unclean_elections: UncleanElectionLog,
     pub(crate) assignment_senders: AssignmentSenders,
     /// The loads of shards.
@@ -49,6 +51,7 @@ impl ManagerState {
             isr_removals: IsrRemovals::default(),
             rejections: RejectionLog::default(),
             reported_logs: ReportedLogs::new(now, config.timeout),
+            disks: ReportedDisks::new(now),
             unclean_elections: UncleanElectionLog::default(),
             assignment_senders: AssignmentSenders::default(),
             loads: ReportedLoads::default(),
@@ -82,6 +85,7 @@ impl ManagerState {
     /// still be dropped then.
     pub(crate) fn on_record_appended(&mut self, record: &VersionedRecord, now: MonoTime) {
         self.reported_logs.on_record_appended(&record.data, now);
+        self.disks.on_record_appended(&record.data);
         self.assignment_senders.on_record_appended(&record.data);
 
         match &record.data {

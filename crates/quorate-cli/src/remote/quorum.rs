@@ -6,7 +6,9 @@ use std::time::Instant;
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use quorate::protocol::messages::describe_quorum::ReplicaState;
-use quorate::protocol::messages::{DescribeQuorumRequest, UnregisterControllerRequest};
+use quorate::protocol::messages::{
+    DescribeQuorumRequest, DescribeQuorumResponse, UnregisterControllerRequest,
+};
 use quorate::types::ErrorCode;
 use quorate_kafka_node::health::{HealthRequest, ProblemKind, quorum_problems};
 use quorate_kafka_node::quorum_info::{MIN_SILENCE, QuorumInfo, metadata_partition};
@@ -186,15 +188,7 @@ impl LeaderView {
         let mut request = DescribeQuorumRequest::for_metadata_log();
         HealthRequest::default().add_to_request(&mut request);
 
-        let response = client.send_with_retries(&request, |response| {
-            let partition = metadata_partition(response);
-            match response.error_code {
-                ErrorCode::None => {
-                    partition.map_or(ErrorCode::None, |partition| partition.error_code)
-                }
-                error => error,
-            }
-        })?;
+        let response = client.send_with_retries(&request, quorum_error)?;
         Ok(LeaderView(QuorumInfo::new(response)?))
     }
 
@@ -321,4 +315,14 @@ impl LeaderView {
 fn replica_directory_id(replica: &ReplicaState) -> Option<String> {
     let id = replica.replica_directory_id.non_zero()?;
     Some(id.to_string())
+}
+
+/// The error of a response, which names a controller that does not lead.
+pub(super) fn quorum_error(response: &DescribeQuorumResponse) -> ErrorCode {
+    match response.error_code {
+        ErrorCode::None => {
+            metadata_partition(response).map_or(ErrorCode::None, |partition| partition.error_code)
+        }
+        error => error,
+    }
 }

@@ -25,6 +25,7 @@
 //!   controller plans anew.
 
 mod plan;
+mod planner;
 mod recent_moves;
 mod repair;
 mod status;
@@ -34,7 +35,6 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::mpsc::TryRecvError;
 use std::time::Duration;
 
 use quorate_engine::EarlyReturn;
@@ -42,13 +42,15 @@ use quorate_metadata::balancing::BalancerSettings;
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_placement::balancer::{Move, MoveLimits};
 use quorate_protocol::records::MetadataRecord;
-use quorate_types::{BrokerEpoch, MonoTime, NodeId};
+use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
 
-use self::plan::{CheckedPlan, Conditions, PlanContext, PlanInput, RunningPlan};
+use self::plan::{CheckedPlan, Conditions, PlanInput};
+use self::planner::Planner;
 use self::recent_moves::RecentMoves;
 use self::repair::RepairState;
 pub use self::status::{
-    BalancerEvent, BalancerStatus, BlockedReplicas, RepairStatus, WaitReason, WaitingPartitions,
+    BalancerEvent, BalancerStatus, BlockedReplicas, DiskStatus, RepairStatus, WaitReason,
+    WaitingPartitions,
 };
 use self::steady_loads::SteadyLoads;
 use crate::quorum_controller::Proposal;
@@ -62,16 +64,6 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A plan that takes longer than this is abandoned.
-const PLAN_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Limits the plans that hang. A thread cannot be stopped, so each such plan retains a thread and
-/// an image.
-const MAX_RUNNING_PLANS: usize = 4;
-
-const DROPPED_JOB: &str = "the driver has dropped its job, or could not start a thread for it; \
-                           a driver must run each EngineOutput::Job";
-
 /// The capacity of the event queue. New events are dropped while the queue is full.
 const MAX_EVENTS: usize = 16;
 
@@ -83,10 +75,7 @@ const IN_SYNC_PERCENT: usize = 90;
 #[derive(Debug, Default)]
 pub struct BalancerState {
     events: VecDeque<BalancerEvent>,
-    running: Option<RunningPlan<PlanInput, CheckedPlan>>,
-    /// The input of the last plan, if that plan had no moves.
-    idle_input: Option<Arc<PlanInput>>,
-    next_plan: MonoTime,
+    planner: Planner<CheckedPlan>,
     next_leader_moves: MonoTime,
     is_balancing: bool,
     /// Since when each worker has been active, or each broker in sync.
@@ -94,8 +83,8 @@ pub struct BalancerState {
     loads: SteadyLoads,
     recent_moves: RecentMoves,
     repair: RepairState,
-    /// When the repair next looks for stored deaths that are obsolete.
-    next_death_search: MonoTime,
+    /// When the task next does the work that passes all brokers, and need not be done often.
+    next_refresh: MonoTime,
     status: BalancerStatus,
 }
 
@@ -121,8 +110,14 @@ impl BalancerState {
         &self.status
     }
 
-    pub(crate) fn on_record_appended(&mut self, image: &MetadataImage, record: &MetadataRecord) {
-        self.repair.on_record_appended(image, record);
+    pub(crate) fn on_record_appended(
+        &mut self,
+        image: &MetadataImage,
+        record: &MetadataRecord,
+        offset: Offset,
+        now: MonoTime,
+    ) {
+        self.repair.on_record_appended(image, record, offset, now);
     }
 
     fn push_event(&mut self, event: BalancerEvent) {
@@ -131,33 +126,20 @@ impl BalancerState {
         }
     }
 
-    /// If the running plan has just ended, returns its result or the reason for its failure.
-    fn poll_plan(
+    /// Updates the status for a plan that has ended. Returns its result, except for a failure that
+    /// was reported before.
+    fn on_plan_ended(
         &mut self,
+        result: Result<CheckedPlan, String>,
         now: MonoTime,
         interval: Duration,
     ) -> Option<Result<CheckedPlan, String>> {
-        let running = self.running.as_ref()?;
-        let elapsed = now.since(running.since);
-        let result = match running.result.try_recv() {
-            Err(TryRecvError::Empty) if elapsed < PLAN_TIMEOUT => return None,
-            Err(TryRecvError::Empty) => {
-                Err(format!("it has taken more than {PLAN_TIMEOUT:?}, or its job was never run"))
-            }
-            Err(TryRecvError::Disconnected) => Err(DROPPED_JOB.to_owned()),
-            Ok(result) => result,
-        };
-        let input = self.running.take()?.input;
-
-        // Wait at least as long as this plan took, so that planning uses at most half of a
-        // processor.
         let has_moves = result.as_ref().is_ok_and(|plan| !plan.moves.is_empty());
         let is_busy = result.is_ok() && (has_moves || self.status.moves_in_flight > 0);
-        self.next_plan = now + elapsed.max(plan_interval(is_busy, interval));
-        self.idle_input = (result.is_ok() && !has_moves).then_some(input);
+        self.planner.delay_until(now + plan_interval(is_busy, interval));
 
         self.status.plan_count += 1;
-        self.status.last_plan_time = elapsed;
+        self.status.last_plan_time = self.planner.last_plan_time;
         self.status.failed_plan_count += u64::from(result.is_err());
         match result {
             Ok(plan) => {
@@ -263,6 +245,7 @@ pub(crate) fn run_task(
 
     let mut progress = proposal.progress::<StartedMoves>().cloned();
     if progress.is_none() {
+        refresh_if_due(proposal, &settings)?;
         repair::run_task(controller, proposal, &settings)?;
 
         // A failed plan of the balancer drops the records of its run, so it gets the next run.
@@ -271,8 +254,10 @@ pub(crate) fn run_task(
         }
     }
 
+    let state = &mut proposal.soft_state_mut().balancer;
     if progress.is_none()
-        && let Some(result) = proposal.soft_state_mut().balancer.poll_plan(now, settings.interval)
+        && let Some(result) = state.planner.poll_plan(now)
+        && let Some(result) = state.on_plan_ended(result, now, settings.interval)
     {
         // Fail the task, because every driver reports task errors. Otherwise a demotion could
         // silently have no effect.
@@ -286,14 +271,33 @@ pub(crate) fn run_task(
         // The balancer may have been paused while the plan was computed.
         Some(_) if settings.is_paused => {}
         Some(progress) => start_moves(controller, proposal, &settings, progress)?,
-        None => begin_plan_if_due(controller, proposal, settings),
+        None => balance_if_due(controller, proposal, settings),
     }
 
     let state = &proposal.soft_state().balancer;
-    Ok(match state.running {
-        Some(_) => POLL_INTERVAL,
-        None => state.next_plan.since(now).clamp(POLL_INTERVAL, state.repair.task_delay()),
-    })
+    if state.planner.is_running() {
+        return Ok(POLL_INTERVAL);
+    }
+    Ok(state.planner.next_plan.since(now).clamp(POLL_INTERVAL, state.repair.task_delay()))
+}
+
+/// Describes the disks in the status, and removes obsolete deaths. Both also happen while the
+/// repair is off.
+fn refresh_if_due(
+    proposal: &mut Proposal<'_>,
+    settings: &BalancerSettings,
+) -> Result<(), EarlyReturn> {
+    let now = proposal.now();
+    let soft = proposal.soft_state_mut();
+    if now < soft.balancer.next_refresh {
+        return Ok(());
+    }
+    soft.balancer.next_refresh = now + IDLE_INTERVAL;
+
+    let disks = soft.managers.disks.iter(now);
+    soft.balancer.status.disks =
+        disks.map(|(id, disk)| (id, DiskStatus::new(disk, settings))).collect();
+    repair::remove_obsolete_deaths(proposal)
 }
 
 /// The time until the next plan, which is shorter than the configured interval while shards move.
@@ -301,7 +305,8 @@ fn plan_interval(is_busy: bool, configured: Duration) -> Duration {
     if is_busy { BUSY_INTERVAL.min(configured) } else { configured }
 }
 
-fn begin_plan_if_due(
+/// Begins a plan of the balancer, if one is due and there is something to balance.
+fn balance_if_due(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
     settings: BalancerSettings,
@@ -310,7 +315,7 @@ fn begin_plan_if_due(
     let now = proposal.now();
     let soft = proposal.soft_state_mut();
     let state = &mut soft.balancer;
-    if state.running.is_some() {
+    if state.planner.is_running() {
         return;
     }
 
@@ -326,8 +331,9 @@ fn begin_plan_if_due(
     state.loads.update(reported, owners.any(|id| !reported.has_all_of(id)), now);
 
     // A shorter interval takes effect at once.
-    state.next_plan = state.next_plan.min(now + settings.interval.max(state.status.last_plan_time));
-    if now < state.next_plan {
+    let planner = &mut state.planner;
+    planner.next_plan = planner.next_plan.min(now + settings.interval.max(planner.last_plan_time));
+    if !planner.is_due(now) {
         return;
     }
 
@@ -336,31 +342,25 @@ fn begin_plan_if_due(
 
     // If this plan is skipped because the moves in flight are still preparing, the next moves must
     // not wait for a whole interval.
-    state.next_plan = now + plan_interval(state.status.moves_in_flight > 0, settings.interval);
+    state
+        .planner
+        .delay_until(now + plan_interval(state.status.moves_in_flight > 0, settings.interval));
 
     let Some(input) = state.plan_input(&image, &soft.managers, settings, now) else {
-        state.idle_input = None;
+        state.planner.idle_input = None;
         state.status.failure = None;
         return state.status.obstacles.clear();
     };
-    if state.idle_input.as_ref().is_some_and(|idle| input.is_like(idle)) {
+    if state.planner.idle_input.as_ref().is_some_and(|idle| input.is_like(idle)) {
         // Keep the newer input, so that the memory of the older image is freed.
-        state.idle_input = Some(Arc::new(input));
+        state.planner.idle_input = Some(Arc::new(input));
         return;
     }
 
-    if Arc::strong_count(&controller.running_plans) > MAX_RUNNING_PLANS {
-        let reason =
-            format!("{MAX_RUNNING_PLANS} earlier plans still run; restart this controller");
-        return state.set_failure(Some(reason));
+    match state.planner.begin_plan(controller, input, now) {
+        Ok(job) => proposal.spawn(job),
+        Err(reason) => state.set_failure(Some(reason)),
     }
-    let (running, job) = RunningPlan::new(controller, input, now, PlanContext::compute_moves);
-    state.running = Some(running);
-    let running_plans = controller.running_plans.clone();
-    proposal.spawn(move || {
-        job();
-        drop(running_plans);
-    });
 }
 
 /// Starts the moves of a plan that are still allowed, in steps.

@@ -1,8 +1,6 @@
 //! Computes one plan, away from the event loop: the view, the balancer's moves, and their check.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
 use quorate_metadata::balancing::{BalancerSettings, BrokerMark};
@@ -15,8 +13,9 @@ use quorate_placement::balancer::{
     BrokerAvailability, BrokerView, ClusterView, InvalidMove, Move, MoveChecker, MoveLimits,
     PartitionView, ShardView, TopicView,
 };
-use quorate_types::{MonoTime, NodeId, catch_panic};
+use quorate_types::NodeId;
 
+use super::planner::Plan;
 use crate::partitions::placement_rules::describe_broker;
 use crate::shards::ReportedLoads;
 use crate::shards::successors::describe_topic;
@@ -72,44 +71,31 @@ pub(super) struct PlanContext {
     static_configs: BTreeMap<String, String>,
 }
 
-/// A plan that the driver computes from the input `I`, and whose result is a `P`.
-#[derive(Debug)]
-pub(super) struct RunningPlan<I, P> {
-    pub input: Arc<I>,
-    pub since: MonoTime,
-    pub(super) result: Receiver<Result<P, String>>,
-}
+impl Plan for CheckedPlan {
+    type Input = PlanInput;
 
-impl<I: Send + Sync + 'static, P: Send + 'static> RunningPlan<I, P> {
-    /// Also returns the job. The job calls the user's plugins, so run it on a thread that nothing
-    /// waits for. A panic fails the plan.
-    pub(super) fn new(
-        controller: &QuorumController,
-        input: I,
-        now: MonoTime,
-        compute: fn(&PlanContext, &I) -> P,
-    ) -> (RunningPlan<I, P>, impl FnOnce() + Send + use<I, P>) {
-        let config = controller.config();
-        let context = PlanContext {
-            plugins: config.plugins.clone(),
-            node: controller.node_id,
-            static_configs: config.static_configs.clone(),
-        };
-        let input = Arc::new(input);
-        let (sender, result) = mpsc::channel();
+    /// A user's balancer may hang on one input, and succeed with the next.
+    const IS_ABANDONED_IF_LATE: bool = true;
 
-        let running = RunningPlan { input: input.clone(), since: now, result };
-        let job = move || {
-            let result = catch_panic(|| compute(&context, &input));
+    fn compute(context: &PlanContext, input: &PlanInput) -> CheckedPlan {
+        context.compute_moves(input)
+    }
 
-            // The controller may have given up on this plan, or lost its leadership.
-            let _ = sender.send(result.map_err(|panic| shorten(&format!("it {panic}"))));
-        };
-        (running, job)
+    fn is_empty(&self) -> bool {
+        self.moves.is_empty()
     }
 }
 
 impl PlanContext {
+    pub(super) fn new(controller: &QuorumController) -> PlanContext {
+        let config = controller.config();
+        PlanContext {
+            plugins: config.plugins.clone(),
+            node: controller.node_id,
+            static_configs: config.static_configs.clone(),
+        }
+    }
+
     pub(super) fn describe_topic<'a>(
         &'a self,
         image: &'a MetadataImage,
@@ -119,7 +105,7 @@ impl PlanContext {
     }
 
     /// Asks the balancer for its moves, and checks them.
-    pub(super) fn compute_moves(&self, input: &PlanInput) -> CheckedPlan {
+    fn compute_moves(&self, input: &PlanInput) -> CheckedPlan {
         let PlanInput { image, settings, conditions, .. } = input;
 
         let topics = image.topics().iter().filter(|topic| match topic.is_single_owner() {

@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use quorate_metadata::balancing::{BalancerSettings, DISK_RESERVE_CONFIG};
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_placement::balancer::Move;
-use quorate_types::NodeId;
+use quorate_types::{DiskSpace, NodeId};
+
+use crate::heartbeat::ReportedDisk;
 
 /// The maximum number of moves that an event lists. Further moves are only counted.
 const MAX_EXAMPLES: usize = 8;
@@ -37,6 +40,32 @@ pub struct BalancerStatus {
     pub obstacles: Vec<String>,
     /// The repair of replicas.
     pub repair: RepairStatus,
+    /// The brokers that report their disks, as of the last second.
+    pub disks: BTreeMap<NodeId, DiskStatus>,
+}
+
+/// What a broker has last reported about its disks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskStatus {
+    /// The directory that has the fewest free bytes beyond its reserve.
+    pub space: DiskSpace,
+    /// Whether that directory has less than its reserve free.
+    pub is_full: bool,
+    /// The replicas whose copies the broker has paused, because their directory is full. A report
+    /// names at most a few hundred.
+    pub paused_copies: Vec<PartitionId>,
+}
+
+impl DiskStatus {
+    pub(super) fn new(disk: &ReportedDisk, settings: &BalancerSettings) -> DiskStatus {
+        let paused = disk.copies.iter().filter(|(_, copy)| copy.is_paused);
+        DiskStatus {
+            space: disk.space,
+            is_full: settings.is_full(disk.space),
+            paused_copies: paused.map(|(id, _)| *id).collect(),
+        }
+    }
 }
 
 /// How far the replicas of dead and draining brokers have moved. All fields are empty while the
@@ -46,8 +75,13 @@ pub struct BalancerStatus {
 pub struct RepairStatus {
     /// The dead and the draining brokers that still have replicas.
     pub leaving_brokers: Vec<NodeId>,
-    /// The number of replicas on those brokers.
+    /// The number of replicas on those brokers, plus the `offline_replicas`.
     pub remaining_replicas: usize,
+    /// The number of replicas that are replaced because they are offline on a running broker.
+    pub offline_replicas: usize,
+    /// The bytes that are left to copy for the remaining replicas, as far as brokers have reported
+    /// their sizes.
+    pub remaining_bytes: u64,
     /// The fenced brokers that make up an outage, in which no broker is declared dead. Empty if
     /// there is no outage.
     pub outage: Vec<NodeId>,
@@ -78,12 +112,18 @@ pub enum WaitReason {
     /// Each broker has a replica of the partition, is marked, cordoned or dead, or would add a
     /// violation of the placer's rules.
     NoReceiver,
+    /// Each broker that could receive the replica lacks the room for it.
+    NoRoom,
     /// The placer has panicked.
     PlacerFailed,
     /// The best receiver is down, but not dead.
     ReceiverDown,
     /// The best receiver makes as many copies as it may.
     ReceiverBusy,
+    /// The leader has not reported the partition's size yet, or the best receiver its space.
+    NoReport,
+    /// The plan has begun as many copies as one plan may.
+    PlanFull,
     /// A copy has exceeded its timeout, and goes on because no other broker can take it.
     SlowCopy,
     /// The balancer is paused.
@@ -94,7 +134,13 @@ impl WaitReason {
     /// Whether the wait lasts until an operator acts. A partition without a leader is a problem of
     /// its own, which often ends when a broker returns.
     pub fn needs_operator(self) -> bool {
-        matches!(self, WaitReason::NoReceiver | WaitReason::PlacerFailed | WaitReason::Paused)
+        use WaitReason::*;
+        matches!(self, NoReceiver | NoRoom | PlacerFailed | Paused)
+    }
+
+    /// Whether such waits are part of every large repair, and so are not logged.
+    pub(super) fn is_routine(self) -> bool {
+        matches!(self, WaitReason::ReceiverBusy | WaitReason::NoReport | WaitReason::PlanFull)
     }
 }
 
@@ -149,12 +195,22 @@ impl RepairStatus {
     /// The part of [`describe`](Self::describe) that needs no operator.
     pub fn describe_progress(&self, shows_names: bool) -> Vec<String> {
         let mut notes = Vec::new();
-        if self.remaining_replicas > 0 {
+        if !self.leaving_brokers.is_empty() {
             let brokers = join_ids(&self.leaving_brokers);
-            let count = self.remaining_replicas;
+            let count = self.remaining_replicas.saturating_sub(self.offline_replicas);
             notes.push(format!(
                 "{count} replica(s) remain on the dead or draining broker(s) {brokers}."
             ));
+        }
+        if self.offline_replicas > 0 {
+            let count = self.offline_replicas;
+            notes.push(format!(
+                "{count} replica(s) remain in offline directories of running brokers."
+            ));
+        }
+        if self.remaining_bytes > 0 {
+            let mebibytes = self.remaining_bytes.div_ceil(1 << 20);
+            notes.push(format!("About {mebibytes} MiB are left to copy."));
         }
         if let Some(age) = self.oldest_copy_age {
             let count = self.copy_count;
@@ -190,6 +246,11 @@ impl fmt::Display for WaitReason {
         f.write_str(match self {
             WaitReason::NoLeader => "a leader",
             WaitReason::NoReceiver => "another broker that has no mark and that the placer allows",
+            WaitReason::NoRoom => {
+                return write!(f, "room; add a broker, free some space, or lower {DISK_RESERVE_CONFIG}");
+            }
+            WaitReason::NoReport => "the report of a size or of a disk",
+            WaitReason::PlanFull => "the next plan",
             WaitReason::PlacerFailed => "a placer that does not panic",
             WaitReason::ReceiverDown => "a receiver that is down",
             WaitReason::ReceiverBusy => "a receiver that is busy",
@@ -234,6 +295,13 @@ pub enum BalancerEvent {
         /// The first few copies, each with the name of its partition and its receiver.
         examples: Vec<(String, NodeId)>,
     },
+    /// Copies have filled the disks of their receivers, and were taken back.
+    CopiesTakenBack {
+        /// The number of copies.
+        count: usize,
+        /// The first few copies, each with the name of its partition and its receiver.
+        examples: Vec<(String, NodeId)>,
+    },
     /// Brokers have been down for so long that their replicas are replaced.
     BrokersDead {
         /// The brokers.
@@ -250,19 +318,26 @@ impl BalancerEvent {
     /// Whether the event should be logged as a warning.
     pub fn is_warning(&self) -> bool {
         use BalancerEvent::*;
-        matches!(self, PlanFailed { .. } | CopiesStalled { .. } | BrokersDead { .. })
+        matches!(
+            self,
+            PlanFailed { .. } | CopiesStalled { .. } | CopiesTakenBack { .. } | BrokersDead { .. }
+        )
     }
 
     pub(super) fn for_stalls(
         image: &MetadataImage,
-        stalls: &[(PartitionId, NodeId)],
+        copies: &[(PartitionId, NodeId)],
     ) -> Option<BalancerEvent> {
-        let named = |(id, receiver): &(PartitionId, NodeId)| {
-            Some((format!("{}-{}", image.topics().by_id(id.topic)?.name(), id.index), *receiver))
-        };
-        let examples = stalls.iter().filter_map(named).take(MAX_EXAMPLES).collect();
-        (!stalls.is_empty())
-            .then_some(BalancerEvent::CopiesStalled { count: stalls.len(), examples })
+        let (count, examples) = (copies.len(), name_copies(image, copies));
+        (count > 0).then_some(BalancerEvent::CopiesStalled { count, examples })
+    }
+
+    pub(super) fn for_take_backs(
+        image: &MetadataImage,
+        copies: &[(PartitionId, NodeId)],
+    ) -> Option<BalancerEvent> {
+        let (count, examples) = (copies.len(), name_copies(image, copies));
+        (count > 0).then_some(BalancerEvent::CopiesTakenBack { count, examples })
     }
 
     pub(super) fn for_moves(image: &MetadataImage, moves: &[Move]) -> Option<BalancerEvent> {
@@ -272,6 +347,18 @@ impl BalancerEvent {
         let examples = moves.iter().filter_map(named).take(MAX_EXAMPLES).collect();
         (!moves.is_empty()).then_some(BalancerEvent::MovesStarted { count: moves.len(), examples })
     }
+}
+
+fn name_copies(image: &MetadataImage, copies: &[(PartitionId, NodeId)]) -> Vec<(String, NodeId)> {
+    let named = |(id, receiver): &(PartitionId, NodeId)| {
+        Some((format!("{}-{}", image.topics().by_id(id.topic)?.name(), id.index), *receiver))
+    };
+    copies.iter().filter_map(named).take(MAX_EXAMPLES).collect()
+}
+
+fn join_copies(copies: &[(String, NodeId)]) -> String {
+    let named = copies.iter().map(|(name, receiver)| format!("{name} to broker {receiver}"));
+    named.collect::<Vec<_>>().join(", ")
 }
 
 impl fmt::Display for BalancerEvent {
@@ -298,15 +385,18 @@ impl fmt::Display for BalancerEvent {
                 write!(f, "the balancer leaves something undone: {}", obstacles.join(" "))
             }
             BalancerEvent::PlanFailed { reason } => write!(f, "the balancer has failed: {reason}"),
-            BalancerEvent::CopiesStalled { count, examples } => {
-                let named = examples.iter().map(|(name, to)| format!("{name} to broker {to}"));
-                write!(
-                    f,
-                    "the copies of {count} replica(s) have exceeded their timeout, such as {}; check the \
-                     receivers, or raise quorate.balancer.copy.timeout.ms",
-                    named.collect::<Vec<_>>().join(", ")
-                )
-            }
+            BalancerEvent::CopiesStalled { count, examples } => write!(
+                f,
+                "the copies of {count} replica(s) have exceeded their timeout, such as {}; check the \
+                 receivers, or raise quorate.balancer.copy.timeout.ms",
+                join_copies(examples)
+            ),
+            BalancerEvent::CopiesTakenBack { count, examples } => write!(
+                f,
+                "the copies of {count} replica(s) were taken back, because the disks of their receivers \
+                 are full, such as {}",
+                join_copies(examples)
+            ),
             BalancerEvent::BrokersDead { brokers } => {
                 write!(
                     f,

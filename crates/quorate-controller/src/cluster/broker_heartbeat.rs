@@ -136,6 +136,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
                 let applied = Offset::from_wire(request.current_metadata_offset);
                 proposal.managers_mut().sessions.record_heartbeat(id, epoch, received_at, applied);
                 proposal.managers_mut().assignment_senders.on_heartbeat(request);
+                let image = proposal.image().clone();
+                proposal.managers_mut().disks.on_heartbeat(&image, request, received_at);
                 push_corrected_settings(proposal, request)?;
                 self.replication.handle_log_reports(proposal, request, was_fenced)?;
                 start_state_change(proposal, request, was_fenced)?

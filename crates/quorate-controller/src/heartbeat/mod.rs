@@ -60,9 +60,11 @@
 
 mod broker_control_state;
 mod log_progress;
+mod reported_disks;
 mod sessions;
 
 pub(crate) use broker_control_state::{BrokerControlState, has_applied_registration};
+pub(crate) use reported_disks::{ReportedDisk, ReportedDisks};
 pub use sessions::{
     BrokerHeartbeatManager, BrokerHeartbeatState, BrokerSessionConfig, FenceReason,
 };

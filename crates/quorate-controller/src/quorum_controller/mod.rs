@@ -390,11 +390,11 @@ impl CommandHandler for QuorumController {
         soft: &mut ControllerSoftState,
         state: &MetadataImage,
         record: &VersionedRecord,
-        _at: Offset,
+        offset: Offset,
         now: MonoTime,
     ) {
         soft.managers.on_record_appended(record, now);
-        soft.balancer.on_record_appended(state, &record.data);
+        soft.balancer.on_record_appended(state, &record.data, offset, now);
 
         let token_secrets = &mut soft.token_secrets;
         match &record.data {

@@ -22,9 +22,10 @@ use crate::records::NewPartition;
 /// The brokers that a controller offers to its placer for a replicated topic, with their racks,
 /// labels, weights and loads. Pass them to `PlacerSuite::cluster` to test a placer on your cluster.
 ///
-/// The list omits workers, and brokers that are shutting down, cordoned, draining or demoted.
+/// The list omits workers, and brokers that are shutting down, cordoned, draining, demoted or dead.
+/// Only the active controller knows which brokers are full.
 pub fn usable_brokers(image: &MetadataImage) -> Vec<UsableBroker> {
-    OfferedBrokers::new(image, |_| false).brokers
+    OfferedBrokers::new(image, |_| false, |_| false).brokers
 }
 
 /// Rejects more partitions than one batch can have, before a placer allocates memory for them.
@@ -124,21 +125,21 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         };
         let placer = self.controller.placer();
         let offered = cache.offered_brokers(ActiveBrokers::from_proposal(proposal));
-        let OfferedBrokers { ref demoted, cordoned, draining, .. } = *offered;
+        let OfferedBrokers { ref avoided, cordoned, draining, .. } = *offered;
         let mut brokers = Cow::Borrowed(&offered.brokers[..]);
 
         let (rng, state) = proposal.rng_and_state();
         let described = TopicToPlace::new(self.controller, state, topic, new_configs);
         let mut placed = placer.place(rng, &described, spec, &brokers);
 
-        // Fall back to demoted brokers. Otherwise a cluster of three brokers could not create
+        // Fall back to the avoided brokers. Otherwise a cluster of three brokers could not create
         // topics while one broker is demoted.
-        if placed.is_err() && !demoted.is_empty() {
-            // Offer the demoted brokers as fenced, so that they do not lead, unless no other broker
+        if placed.is_err() && !avoided.is_empty() {
+            // Offer these brokers as fenced, so that they do not lead, unless no other broker
             // can lead.
             let has_leader = brokers.iter().any(|broker| !broker.fenced);
             brokers.to_mut().extend(
-                demoted
+                avoided
                     .iter()
                     .cloned()
                     .map(|broker| UsableBroker { fenced: broker.fenced || has_leader, ..broker }),
@@ -179,16 +180,22 @@ pub(crate) struct PlacementCache(Option<OfferedBrokers>);
 impl PlacementCache {
     fn offered_brokers(&mut self, active: ActiveBrokers<'_>) -> &OfferedBrokers {
         // The previous topic has changed the loads.
-        if let Some(OfferedBrokers { brokers, demoted, .. }) = &mut self.0 {
-            for broker in brokers.iter_mut().chain(demoted) {
+        if let Some(OfferedBrokers { brokers, avoided, .. }) = &mut self.0 {
+            for broker in brokers.iter_mut().chain(avoided) {
                 let counts = active.image.topics().broker_counts(broker.id);
                 broker.replica_count = counts.replicas;
                 broker.leader_count = counts.leaders;
             }
         }
 
-        let is_leaving = |id| active.managers.isr_removals.is_leaving_isrs(id);
-        self.0.get_or_insert_with(|| OfferedBrokers::new(active.image, is_leaving))
+        self.0.get_or_insert_with(|| {
+            let ActiveBrokers { image, managers, now, .. } = active;
+            let settings = image.balancer_settings();
+            let is_leaving = |id| managers.isr_removals.is_leaving_isrs(id);
+            let is_full =
+                |id| managers.disks.get(id, now).is_some_and(|disk| settings.is_full(disk.space));
+            OfferedBrokers::new(image, is_leaving, is_full)
+        })
     }
 }
 
@@ -196,14 +203,19 @@ impl PlacementCache {
 #[derive(Default)]
 struct OfferedBrokers {
     brokers: Vec<UsableBroker>,
-    /// Offered only if the placement fails without them.
-    demoted: Vec<UsableBroker>,
+    /// The demoted, dead and full brokers, which are offered only if the placement fails without
+    /// them.
+    avoided: Vec<UsableBroker>,
     cordoned: usize,
     draining: usize,
 }
 
 impl OfferedBrokers {
-    fn new(image: &MetadataImage, is_leaving: impl Fn(NodeId) -> bool) -> OfferedBrokers {
+    fn new(
+        image: &MetadataImage,
+        is_leaving: impl Fn(NodeId) -> bool,
+        is_full: impl Fn(NodeId) -> bool,
+    ) -> OfferedBrokers {
         let mut offered = OfferedBrokers::default();
         for broker in image.brokers().filter(|broker| broker.worker.is_none()) {
             // A fenced broker can get replicas, so that topics can be created while it restarts.
@@ -218,8 +230,10 @@ impl OfferedBrokers {
             let (mut usable, mark) = describe_broker(image, broker.id);
             usable.fenced |= is_leaving(broker.id);
             match mark {
-                None => offered.brokers.push(usable),
-                Some(BrokerMark::Demote) => offered.demoted.push(usable),
+                None if !image.is_dead(broker.id) && !is_full(broker.id) => {
+                    offered.brokers.push(usable)
+                }
+                None | Some(BrokerMark::Demote) => offered.avoided.push(usable),
                 Some(BrokerMark::Drain) => offered.draining += 1,
             }
         }

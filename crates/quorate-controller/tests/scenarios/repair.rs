@@ -26,6 +26,7 @@ use crate::alter_partition::{send_isr_proposal, set_isr};
 use crate::cluster::{TestController, broker_directory, placed_topic, topic_config};
 use crate::marks::set_broker_config;
 use crate::reassignment::reassign_partition;
+use crate::store::describe_replicas;
 
 /// The delay, and the time that the controller needs to notice it and to start a move.
 const UNTIL_DEAD: u64 = 63;
@@ -161,13 +162,7 @@ impl Site {
 
     /// The replicas of the topic's first partition, such as `+4 2 3 -1` while 4 replaces 1.
     fn replicas(&self, topic: &str) -> String {
-        let partition = self.cluster.partition(topic, 0);
-        let describe = |node: &NodeId| {
-            let added = if partition.adding.contains(node) { "+" } else { "" };
-            let removed = if partition.removing.contains(node) { "-" } else { "" };
-            format!("{added}{removed}{node}")
-        };
-        partition.replicas.iter().map(describe).collect::<Vec<_>>().join(" ")
+        describe_replicas(&self.cluster.partition(topic, 0))
     }
 
     #[track_caller]
@@ -285,10 +280,12 @@ fn a_drain_moves_replicas_at_once_and_a_demotion_moves_none() {
 }
 
 #[test]
-fn even_a_short_return_and_a_failover_restart_the_clock() {
+fn a_return_to_the_isr_and_a_failover_restart_the_clock() {
     let restarts: [fn(&mut Site); 2] = [
         |site| {
             site.cluster.unfence_broker(1);
+            site.catch_up("t", 1);
+            site.run(1);
             site.cluster.fence_broker(1);
         },
         |site| site.cluster.node.fail_over(),
@@ -816,6 +813,7 @@ fn a_death_outlasts_a_failover() {
             site.cluster.unregister_broker(1);
         }
         site.cluster.node.fail_over();
+        (2..=4).for_each(|broker| site.cluster.unfence_broker(broker));
 
         site.set("paused", "false");
         site.run(3);

@@ -18,6 +18,7 @@ use quorate_controller::__private::{
     MissingLeader, OwnerCandidates, SuccessorSearch, WorkerRank, explain_missing_leader,
     worker_rank,
 };
+use quorate_controller::DiskStatus;
 use quorate_controller::RequestContext;
 use quorate_metadata::__private::{SelectionPosition, select_chunk};
 use quorate_metadata::{AclOperation, MetadataImage, PartitionId, Selection};
@@ -27,6 +28,7 @@ use quorate_node::io::{Address, ConnId, Now};
 use quorate_node::metrics::{EventLoopMetrics, NodeMetrics, Readiness};
 use quorate_node::replica::Replica;
 use quorate_node::responder::Responder;
+use quorate_protocol::extensions::BrokerDiskData;
 use quorate_protocol::messages::DescribeQuorumResponse;
 use quorate_raft::ReadId;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Offset, ReplicaKey, Uuid};
@@ -380,7 +382,9 @@ impl CheckedNode<'_> {
                 report.problems.iter_mut().for_each(|of_broker| of_broker.detail = None);
             }
             problems.extend(
-                status.into_iter().flat_map(|status| balancer_problems(status, shows_names)),
+                status.into_iter().flat_map(|status| {
+                    balancer_problems(&self.published.image, status, shows_names)
+                }),
             );
             report.notes.extend(balancer_notes(&self.published.image, status, shows_names));
             let voters = self.published.view(self.replica).voter_ids();
@@ -466,8 +470,23 @@ impl CheckedNode<'_> {
             quorum_problems: problems_to_wire(quorum_problems(has_leader, &quorum.voters)),
             certificate_problems: problems_to_wire(certificate_problems),
             metadata_end: self.published_end().0,
+            disks: self.broker_disks(),
             ..Default::default()
         }
+    }
+
+    fn broker_disks(&self) -> Vec<BrokerDiskData> {
+        let soft_state = self.replica.engine.soft_state().into_iter();
+        let disks = soft_state.flat_map(|soft| &soft.balancer.status().disks);
+
+        // Both numbers have arrived in signed fields.
+        let to_wire = |(id, disk): (&NodeId, &DiskStatus)| BrokerDiskData {
+            broker_id: id.0,
+            total_bytes: disk.space.total_bytes as i64,
+            free_bytes: disk.space.available_bytes as i64,
+            ..Default::default()
+        };
+        disks.map(to_wire).collect()
     }
 
     /// The address of a voter on a listener. Static voters have only their first listener in the

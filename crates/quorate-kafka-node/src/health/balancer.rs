@@ -1,15 +1,22 @@
 //! What the balancer does, and why it does not.
 
-use quorate_controller::{BalancerStatus, RepairStatus};
+use quorate_controller::{BalancerStatus, DiskStatus, RepairStatus};
 use quorate_metadata::MetadataImage;
-use quorate_metadata::balancing::{BrokerMark, PAUSED_CONFIG, REPLACE_AFTER_CONFIG};
+use quorate_metadata::balancing::{
+    BrokerMark, DISK_RESERVE_CONFIG, PAUSED_CONFIG, REPLACE_AFTER_CONFIG,
+};
 use quorate_types::NodeId;
 
 use super::{MAX_EXAMPLES, Problem, ProblemKind, format_count, format_duration};
 
-/// The problems of a balancer whose last plan has failed, and of a repair that needs an operator.
-/// The details can name topics, so the problems include them only with `shows_names`.
-pub fn balancer_problems(status: &BalancerStatus, shows_names: bool) -> Vec<Problem> {
+/// The problems of a balancer whose last plan has failed, of a repair that needs an operator, and
+/// of full brokers. The details can name topics, so the problems include them only with
+/// `shows_names`.
+pub fn balancer_problems(
+    image: &MetadataImage,
+    status: &BalancerStatus,
+    shows_names: bool,
+) -> Vec<Problem> {
     let mut problems = Vec::new();
     if let Some(reason) = status.failure.as_ref().or(status.repair.failure.as_ref()) {
         let summary = "The last plan of the balancer has failed";
@@ -34,7 +41,36 @@ pub fn balancer_problems(status: &BalancerStatus, shows_names: bool) -> Vec<Prob
             ..Problem::new(ProblemKind::BlockedRepair, Some(id), summary)
         });
     }
+
+    let full = status.disks.iter().filter(|(_, disk)| disk.is_full).take(MAX_EXAMPLES);
+    problems.extend(full.map(|(id, disk)| full_broker_problem(image, *id, disk, shows_names)));
     problems
+}
+
+fn full_broker_problem(
+    image: &MetadataImage,
+    id: NodeId,
+    disk: &DiskStatus,
+    shows_names: bool,
+) -> Problem {
+    let mut summary = format!(
+        "Broker {id} is full: it uses {} % of a directory, and {DISK_RESERVE_CONFIG} is {}",
+        disk.space.used_percent(),
+        image.balancer_settings().disk_reserve_percent
+    );
+    if !disk.paused_copies.is_empty() {
+        let copies = format_count(disk.paused_copies.len(), "copy", "copies");
+        summary += &format!(". It has paused {copies}");
+    }
+
+    let paused = disk.paused_copies.iter().take(MAX_EXAMPLES);
+    let names = paused
+        .filter_map(|id| Some(format!("{}-{}", image.topics().by_id(id.topic)?.name(), id.index)));
+    let names = names.collect::<Vec<_>>().join(", ");
+    Problem {
+        detail: (shows_names && !names.is_empty()).then_some(names),
+        ..Problem::new(ProblemKind::FullBroker, Some(id), summary)
+    }
 }
 
 /// Sentences that describe the balancer and the marked brokers. Only the active controller has a
@@ -70,6 +106,7 @@ pub fn balancer_notes(
         notes.push(format!("The balancer is moving {shards}."));
     }
     notes.extend(status.repair.describe_progress(shows_names));
+    notes.extend(silent_brokers_note(image, status));
     if shows_names {
         notes.extend(status.obstacles.iter().map(|obstacle| format!("Balancer: {obstacle}")));
     } else if !status.obstacles.is_empty() {
@@ -78,6 +115,24 @@ pub fn balancer_notes(
         );
     }
     notes
+}
+
+fn silent_brokers_note(image: &MetadataImage, status: &BalancerStatus) -> Option<String> {
+    image.balancer_settings().replace_after?;
+    let running = image.brokers().filter(|broker| broker.is_active() && broker.worker.is_none());
+    let mut silent = running.map(|broker| broker.id).filter(|id| !status.disks.contains_key(id));
+
+    let named: Vec<String> = silent.by_ref().take(MAX_EXAMPLES).map(|id| id.to_string()).collect();
+    let others = match silent.count() {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    (!named.is_empty()).then(|| {
+        format!(
+            "The repair cannot protect the disks of broker(s) {}{others}, which report no free space.",
+            named.join(", ")
+        )
+    })
 }
 
 /// What will happen to the replicas of a broker that is down. A drain has its own note.

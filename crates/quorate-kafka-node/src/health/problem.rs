@@ -94,6 +94,8 @@ problem_kinds! {
     FailedBalancer = "failedBalancer",
     /// The repair or a drain cannot go on without an operator.
     BlockedRepair = "blockedRepair",
+    /// A directory of a broker has less than its reserve free.
+    FullBroker = "fullBroker",
     /// A certificate has expired.
     ExpiredCertificate = "expiredCertificate",
     /// A certificate expires soon.

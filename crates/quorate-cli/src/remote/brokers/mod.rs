@@ -10,12 +10,15 @@ use clap::{Args, Subcommand};
 use quorate::controller::Plugins;
 use quorate::metadata::balancing::BrokerMark;
 use quorate::metadata::{BrokerRegistration, MetadataImage};
-use quorate::types::NodeId;
+use quorate::types::{DiskSpace, NodeId};
+use quorate_protocol::extensions::{HealthReport, HealthRequest};
+use quorate_protocol::messages::DescribeQuorumRequest;
 use serde::Serialize;
 
 use self::mark::Mark;
 use self::settings::{Label, Restore, set_paused};
 use super::controller_args::ControllerArgs;
+use super::quorum::quorum_error;
 use super::{ClientArgs, format_table};
 use crate::output;
 
@@ -58,10 +61,11 @@ enum Command {
     Unregister(Unregister),
 }
 
-/// List the registered brokers and workers, with their addresses, labels, weights and marks.
+/// List the registered brokers and workers, with their addresses, labels, weights, marks and disks.
 ///
 /// It fetches all metadata from the controllers. With ACLs, the principal needs Read on the topic
-/// quorate:observer.
+/// quorate:observer, and Describe on the cluster to see the disks. For a broker with several
+/// directories, it shows the one with the least room.
 #[derive(Debug, Args)]
 struct List {
     #[command(flatten)]
@@ -75,6 +79,8 @@ struct List {
 #[derive(Serialize)]
 struct ListedBroker {
     address: Option<String>,
+    /// `None` if the broker reports no disk.
+    disk: Option<ListedDisk>,
     id: i32,
     labels: BTreeMap<String, String>,
     /// The partitions that it leads, or the shards that it owns.
@@ -85,6 +91,14 @@ struct ListedBroker {
     role: &'static str,
     state: &'static str,
     weight: u32,
+}
+
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ListedDisk {
+    free_bytes: u64,
+    total_bytes: u64,
+    used_percent: u32,
 }
 
 /// Remove the registration of a broker or worker that is permanently gone.
@@ -129,18 +143,33 @@ impl Brokers {
 impl List {
     fn run(&self) -> anyhow::Result<bool> {
         let image = self.controllers.read_metadata()?;
-        let brokers: Vec<_> =
-            image.brokers().map(|broker| ListedBroker::new(&image, broker)).collect();
+        let disks = self.read_disks();
+        let listed = |broker: &BrokerRegistration| {
+            ListedBroker::new(&image, broker, disks.get(&broker.id).copied())
+        };
+        let brokers: Vec<_> = image.brokers().map(listed).collect();
         if self.json {
             output::print_json(&brokers);
             return Ok(true);
         }
 
-        let columns =
-            ["Id", "Role", "State", "Mark", "Weight", "Replicas", "Leads", "Address", "Labels"];
+        let columns = [
+            "Id", "Role", "State", "Mark", "Weight", "Replicas", "Leads", "Disk", "Address",
+            "Labels",
+        ];
         let mut rows = vec![columns.map(str::to_owned).to_vec()];
-        for ListedBroker { address, id, labels, leads, mark, replicas, role, state, weight } in
-            brokers
+        for ListedBroker {
+            address,
+            disk,
+            id,
+            labels,
+            leads,
+            mark,
+            replicas,
+            role,
+            state,
+            weight,
+        } in brokers
         {
             let labels: Vec<_> =
                 labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -152,9 +181,17 @@ impl List {
                 weight.to_string(),
                 replicas.to_string(),
                 leads.to_string(),
+                disk.map_or_else(|| "–".to_owned(), |disk| format!("{}%", disk.used_percent)),
                 address.unwrap_or_else(|| "–".to_owned()),
                 labels.join(" "),
             ]);
+        }
+
+        // Workers and stock brokers report no disks.
+        if let Some(column) =
+            columns.iter().position(|name| *name == "Disk").filter(|_| disks.is_empty())
+        {
+            rows.iter_mut().for_each(|row| drop(row.remove(column)));
         }
         output::print_text(format_table(&rows));
         if image.balancer_settings().is_paused {
@@ -162,15 +199,38 @@ impl List {
         }
         Ok(true)
     }
+
+    /// The disks that the active controller knows. The list is useful without them, so a refusal
+    /// only leaves them out.
+    fn read_disks(&self) -> BTreeMap<NodeId, ListedDisk> {
+        let mut request = DescribeQuorumRequest::for_metadata_log();
+        HealthRequest::default().add_to_request(&mut request);
+        let response = self.controllers.to_client().send_with_retries(&request, quorum_error);
+        let report = response.ok().and_then(|response| HealthReport::from_response(&response));
+
+        let disks = report.into_iter().flat_map(|report| report.disks).filter_map(|disk| {
+            let free_bytes = u64::try_from(disk.free_bytes).ok()?;
+            let total_bytes = u64::try_from(disk.total_bytes).ok()?;
+            let used_percent =
+                DiskSpace { available_bytes: free_bytes, total_bytes }.used_percent();
+            Some((NodeId(disk.broker_id), ListedDisk { free_bytes, total_bytes, used_percent }))
+        });
+        disks.collect()
+    }
 }
 
 impl ListedBroker {
-    fn new(image: &MetadataImage, broker: &BrokerRegistration) -> ListedBroker {
+    fn new(
+        image: &MetadataImage,
+        broker: &BrokerRegistration,
+        disk: Option<ListedDisk>,
+    ) -> ListedBroker {
         let worker = broker.worker.as_deref();
         let settings = image.broker_settings(broker.id);
         let counts = image.topics().broker_counts(broker.id);
         ListedBroker {
             address: image.display_address(broker.id),
+            disk,
             id: broker.id.0,
             labels: settings.labels,
             leads: counts.leaders,

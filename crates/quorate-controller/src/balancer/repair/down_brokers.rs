@@ -1,7 +1,9 @@
-//! Decides which brokers are dead.
+//! Decides which brokers are dead, and which replicas have to leave.
 //!
 //! 1. **A broker's clock runs while the broker is fenced or unregistered.** When the clock reaches
-//!    the delay, the broker is dead. Unfencing revives the broker, and resets its clock.
+//!    the delay, the broker is dead. Unfencing revives the broker. But its clock is reset only when
+//!    all its replicas are in sync, or it has run for the delay. Otherwise a broker that keeps
+//!    restarting would never die.
 //! 2. **In an outage all clocks stand still.** If more than one and more than a quarter of the
 //!    brokers with replicas are fenced, the cause is probably the network, and copying would make
 //!    it worse. The clocks are not reset, or a flapping broker would keep a dead one from being
@@ -10,22 +12,32 @@
 //!    deaths in a row would stop the repair for good. A drain is thus the operator's override.
 //! 4. **A death is stored in the metadata.** Otherwise a new active controller would stop the
 //!    repair for the whole delay, and could take old deaths for an outage.
+//! 5. **A running broker loses its offline replicas once it has had replicas out of sync for the
+//!    delay.** A replica that only lags stays: it may be filling a new disk, and a move would add
+//!    to an overload.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_metadata::MetadataImage;
 use quorate_metadata::balancing::BrokerMark;
+use quorate_metadata::{MetadataImage, Partition};
 use quorate_types::{MonoTime, NodeId};
 
 use crate::balancer::IDLE_INTERVAL;
 use crate::shards::is_single_owner;
 
-/// The clocks of the brokers that are down.
+/// The clocks of the brokers that are down, or have replicas out of sync.
 #[derive(Debug, Default)]
 pub(super) struct DownClocks {
-    clocks: BTreeMap<NodeId, Duration>,
+    clocks: BTreeMap<NodeId, BrokerClocks>,
     last_update: MonoTime,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct BrokerClocks {
+    down: Duration,
+    /// How long the broker has run with replicas out of sync, since it was last unfenced.
+    out_of_sync: Duration,
 }
 
 /// What the clocks and the metadata say about the brokers.
@@ -35,15 +47,39 @@ pub(super) struct DownBrokers {
     pub dead: BTreeSet<NodeId>,
     /// The dead and the draining brokers that have replicas.
     pub leaving: BTreeSet<NodeId>,
+    /// The running brokers that have had replicas out of sync for the delay.
+    pub lagging: BTreeSet<NodeId>,
     /// The brokers that make up an outage, if there is one.
     pub outage: Vec<NodeId>,
     /// The other brokers that are down and have replicas, with the time until each is dead.
     pub countdowns: BTreeMap<NodeId, Duration>,
 }
 
+impl DownBrokers {
+    /// Whether the replica on `node` has to leave.
+    pub(super) fn is_leaving(
+        &self,
+        image: &MetadataImage,
+        partition: &Partition,
+        node: NodeId,
+    ) -> bool {
+        self.leaving.contains(&node) || self.is_lost(image, partition, node)
+    }
+
+    /// Rule 5. A placeholder stands for a new disk, which is online.
+    fn is_lost(&self, image: &MetadataImage, partition: &Partition, node: NodeId) -> bool {
+        self.lagging.contains(&node)
+            && image.broker(node).zip(partition.directory(node)).is_some_and(
+                |(broker, directory)| {
+                    !directory.is_placeholder() && !broker.has_online_dir(directory)
+                },
+            )
+    }
+}
+
 impl DownClocks {
     pub(super) fn on_unfenced(&mut self, id: NodeId) {
-        self.clocks.remove(&id);
+        self.clocks.entry(id).and_modify(|clocks| clocks.out_of_sync = Duration::ZERO);
     }
 
     /// Advances the clocks. The caller stores the new deaths.
@@ -64,21 +100,46 @@ impl DownClocks {
         let counted: Vec<NodeId> = fenced.iter().copied().filter(counts).collect();
         let has_outage = counted.len() > 1 && counted.len() * 4 > holders.len();
 
-        // Rule 1. A controller that was stalled could not have unfenced a broker meanwhile.
+        // A controller that was stalled could not have unfenced a broker meanwhile.
         let elapsed = now.since(std::mem::replace(&mut self.last_update, now));
         let elapsed = if has_outage { Duration::ZERO } else { elapsed.min(2 * IDLE_INTERVAL) };
-        let unregistered = holders.iter().copied().filter(|id| image.broker(*id).is_none());
-        let clock = |id| self.clocks.get(&id).map_or(Duration::ZERO, |clock| *clock + elapsed);
-        self.clocks = fenced.into_iter().chain(unregistered).map(|id| (id, clock(id))).collect();
-
+        let earlier = std::mem::take(&mut self.clocks);
         let outage = if has_outage { counted } else { Vec::new() };
         let mut brokers = DownBrokers { outage, ..DownBrokers::default() };
-        for (&id, &clock) in &self.clocks {
-            if clock >= delay || image.is_dead(id) {
+
+        // Rule 1.
+        let unregistered = holders.iter().copied().filter(|id| image.broker(*id).is_none());
+        for id in fenced.into_iter().chain(unregistered) {
+            let down = earlier.get(&id).map_or(Duration::ZERO, |clocks| clocks.down + elapsed);
+
+            // A stored death shows that the clock had expired under an earlier controller.
+            let down = if image.is_dead(id) { down.max(delay) } else { down };
+            self.clocks.insert(id, BrokerClocks { down, out_of_sync: Duration::ZERO });
+
+            if down >= delay {
                 brokers.dead.insert(id);
             } else if counts(&id) && !has_outage {
-                brokers.countdowns.insert(id, delay - clock);
+                brokers.countdowns.insert(id, delay - down);
             }
+        }
+
+        // Rules 1 and 5.
+        for &id in &holders {
+            let counts = image.topics().broker_counts(id);
+            if self.clocks.contains_key(&id) || counts.isr_members == counts.replicas {
+                continue;
+            }
+
+            let advance = |clocks: &BrokerClocks| BrokerClocks {
+                out_of_sync: clocks.out_of_sync + elapsed,
+                ..*clocks
+            };
+            let mut clocks = earlier.get(&id).map(advance).unwrap_or_default();
+            if clocks.out_of_sync >= delay {
+                clocks.down = Duration::ZERO;
+                brokers.lagging.insert(id);
+            }
+            self.clocks.insert(id, clocks);
         }
 
         let is_leaving = |id: &NodeId| brokers.dead.contains(id) || is_draining(*id);

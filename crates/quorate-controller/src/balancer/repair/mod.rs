@@ -1,50 +1,56 @@
-//! Restores the replicas of dead brokers, and moves the replicas off draining brokers.
+//! Replaces the replicas of dead brokers and of failed directories, and moves the replicas off
+//! draining brokers.
 //!
-//! Without a repair, the partitions of a broker that is gone for good stay one copy short. The
+//! Without a repair, the partitions of a broker that is gone for good stay one replica short. The
 //! repair is off unless `quorate.balancer.replace.after.ms` is set. It ignores workers and shards.
 //! The balancer's task takes these steps:
 //!
-//! 1. Advance the [clocks](down_brokers) of the brokers that are down. The replicas on dead and
-//!    draining brokers are *leaving*.
+//! 1. Advance the [clocks](down_brokers) of the brokers. The replicas on dead and draining brokers
+//!    are *leaving*, and so are those that have been offline for long.
 //! 2. Hand a [plan] to the driver, which runs it on another thread. The plan follows the
-//!    [copies] in progress, and chooses the [receivers] of the next replicas.
-//! 3. Start the planned replacements that are still right, as ordinary reassignments.
+//!    [copies] in progress, and chooses the [receivers] of the next replicas by their [disks].
+//! 3. Make the planned changes that are still right, as ordinary reassignments.
 //!
 //! # Rules
 //!
 //! - **A partition replaces one replica at a time, and only while it has a leader.** The old
-//!   replica goes when the new one is in sync, so a repair never lowers the number of copies.
+//!   replica goes when the new one is in sync, so a repair never shrinks the ISR.
 //! - **A reassignment does not wait for ever.** Once a partition has a leaving replica, its
 //!   reassignment is *covered* until it ends, whoever began it: a replica that it waits for is
 //!   replaced if that replica is leaving, or if its copy has stalled. If it waits for no replica,
 //!   it is completed. Other reassignments are left alone.
+//! - **A covered copy on a full disk is taken back at once,** even during a pause or without
+//!   another receiver. The broker has paused the copy, but writes to its other replicas go on, and
+//!   need the space.
 //! - **The repair has a job of its own,** so a user's balancer that panics or hangs cannot stop it.
 //! - **Only the deaths and the reassignments are replicated.** A new active controller restarts the
 //!   clocks.
 
 mod copies;
+mod disks;
 mod down_brokers;
 mod plan;
 mod receivers;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::mpsc::TryRecvError;
 use std::time::Duration;
 
 use quorate_engine::EarlyReturn;
 use quorate_metadata::balancing::{BalancerSettings, DEAD_CONFIG, REPLACE_AFTER_CONFIG};
-use quorate_metadata::{ConfigResource, MetadataImage, PartitionId};
+use quorate_metadata::{ConfigResource, MetadataImage, NodeList, Partition, PartitionId};
 use quorate_placement::balancer::{Move, MoveReason};
 use quorate_protocol::records::MetadataRecord;
-use quorate_types::{MonoTime, NodeId, TopicId};
+use quorate_types::{MonoTime, NodeId, Offset, TopicId};
 
-use self::copies::Copies;
+use self::copies::{Copies, CopyProgress};
+use self::disks::{Disks, RecentChanges};
 use self::down_brokers::{DownBrokers, DownClocks, has_replicas, is_obsolete_death};
-use self::plan::{RepairInput, RepairPlan, Replacement};
+use self::plan::{Action, PlannedChange, RepairInput, RepairPlan};
 use self::receivers::{best_target, max_violations, may_receive};
-use super::plan::{RunningPlan, has_same_layout};
-use super::{BUSY_INTERVAL, DROPPED_JOB, IDLE_INTERVAL, PLAN_TIMEOUT, POLL_INTERVAL};
+use super::plan::has_same_layout;
+use super::planner::Planner;
+use super::{BUSY_INTERVAL, IDLE_INTERVAL, POLL_INTERVAL};
 use crate::cluster::push_config;
 use crate::partitions::active_brokers::ActiveBrokers;
 use crate::partitions::placement_rules::Rules;
@@ -52,6 +58,9 @@ use crate::partitions::topic_to_place::TopicToPlace;
 use crate::quorum_controller::Proposal;
 use crate::records::config_record;
 use crate::{BalancerEvent, BalancerState, ControllerContext, QuorumController, WaitReason};
+
+/// A plan that is unlikely to find work waits this many times as long as the last plan took.
+const IDLE_PLAN_FACTOR: u32 = 20;
 
 /// The repair's state in the active controller.
 #[derive(Debug, Default)]
@@ -61,15 +70,21 @@ pub(super) struct RepairState {
     copies: Arc<Copies>,
     /// The covered reassignments that have ended since the last plan began.
     ended: BTreeSet<PartitionId>,
-    running: Option<RunningPlan<RepairInput, RepairPlan>>,
-    /// The input of the last plan, if that plan had no replacements.
-    idle_input: Option<Arc<RepairInput>>,
-    next_plan: MonoTime,
+    recent: RecentChanges,
+    /// The number of replicas in offline directories that the last plan has found.
+    offline_replicas: usize,
+    planner: Planner<RepairPlan>,
 }
 
 impl RepairState {
     /// Notes the changes that the periodic task could miss, because a later record can hide them.
-    pub(super) fn on_record_appended(&mut self, image: &MetadataImage, record: &MetadataRecord) {
+    pub(super) fn on_record_appended(
+        &mut self,
+        image: &MetadataImage,
+        record: &MetadataRecord,
+        offset: Offset,
+        now: MonoTime,
+    ) {
         match record {
             MetadataRecord::BrokerRegistrationChange(change) if change.fenced < 0 => {
                 self.clocks.on_unfenced(NodeId(change.broker_id));
@@ -81,6 +96,13 @@ impl RepairState {
                 {
                     self.ended.insert(id);
                 }
+                if let Some(adding) = &change.adding_replicas {
+                    let adding = adding.iter().copied().map(NodeId).collect();
+                    self.recent.on_adding_changed(id, adding, offset, now);
+                }
+            }
+            MetadataRecord::RemoveTopic(record) => {
+                self.recent.on_topic_removed(TopicId(record.topic_id))
             }
             _ => {}
         }
@@ -88,15 +110,37 @@ impl RepairState {
 
     /// The longest delay of the task's next run.
     pub(super) fn task_delay(&self) -> Duration {
-        match self.running {
-            Some(_) => POLL_INTERVAL,
-            None if self.has_work() => BUSY_INTERVAL,
-            None => IDLE_INTERVAL,
+        if self.planner.is_running() {
+            POLL_INTERVAL
+        } else if self.has_work() {
+            BUSY_INTERVAL
+        } else {
+            IDLE_INTERVAL
         }
     }
 
     fn has_work(&self) -> bool {
-        !self.brokers.leaving.is_empty() || !self.copies.reassignments.is_empty()
+        !self.brokers.leaving.is_empty()
+            || !self.copies.reassignments.is_empty()
+            || self.offline_replicas > 0
+    }
+
+    /// Whether a plan could find more than the last one.
+    fn needs_plan(&self, image: &MetadataImage, has_reports: bool, now: MonoTime) -> bool {
+        let Some(idle) = &self.planner.idle_input else {
+            return true;
+        };
+        if self.has_work()
+            && (idle.brokers.dead != self.brokers.dead || !has_same_layout(&idle.image, image))
+        {
+            return true;
+        }
+
+        // Without a record, only the timeout of a copy, a report or a clock can change a plan.
+        let age = now.since(idle.now);
+        let is_cheap = age >= self.planner.last_plan_time * IDLE_PLAN_FACTOR;
+        let may_differ = has_reports || !self.brokers.lagging.is_empty();
+        age >= IDLE_INTERVAL && (!self.copies.reassignments.is_empty() || (may_differ && is_cheap))
     }
 }
 
@@ -114,56 +158,27 @@ pub(super) fn run_task(
         proposal.push(config_record(&cluster, REPLACE_AFTER_CONFIG, Some(&value)))?;
     }
 
-    remove_obsolete_deaths(proposal)?;
-
-    let now = proposal.now();
-    let state = &mut proposal.soft_state_mut().balancer;
     let Some(delay) = settings.replace_after else {
-        state.repair = RepairState::default();
-        state.status.repair = Default::default();
+        let soft = proposal.soft_state_mut();
+        soft.managers.disks.forget_sizes();
+        soft.balancer.repair = RepairState::default();
+        soft.balancer.status.repair = Default::default();
         return Ok(());
     };
 
-    // Each driver reports the error of a task. The same failure is reported only once.
-    let (replacements, completions) = match poll_plan(state, now) {
-        Ok(work) => work,
-        Err(reason) if state.status.repair.failure.as_ref() == Some(&reason) => Default::default(),
-        Err(reason) => {
-            state.status.repair.failure = Some(reason.clone());
-            return Err(proposal.abandon(format_args!("the repair's plan has failed: {reason}")));
-        }
-    };
+    let changes = take_plan(proposal)?;
     update_brokers(proposal, delay)?;
+    make_changes(controller, proposal, settings, &changes)?;
 
-    // An unclean election completes no reassignment, and its winner may never change its ISR.
-    for id in completions {
-        let partition = proposal.state().topics().partition(id);
-        if let Some(partition) = partition.filter(|partition| partition.leader.is_some()) {
-            controller.replication().complete_reassignment(proposal, id, &partition)?;
-        }
+    // The next plan must know of the copies that these records begin, so it gets the next run.
+    if proposal.records().is_empty() {
+        repair_if_due(controller, proposal, settings);
     }
-
-    // The balancer may have been paused while the plan was computed.
-    let mut started = Vec::new();
-    for planned in replacements.iter().filter(|_| !settings.is_paused) {
-        started.extend(start_replacement(controller, proposal, planned)?);
-    }
-    super::record_moves(proposal, &started, replacements.len());
-
-    begin_plan_if_due(controller, proposal, settings);
     Ok(())
 }
 
 /// Runs also while the repair is off, or a broker that reuses the id would be dead from the start.
-fn remove_obsolete_deaths(proposal: &mut Proposal<'_>) -> Result<(), EarlyReturn> {
-    // The search passes the configurations of all brokers and workers.
-    let now = proposal.now();
-    let next_search = &mut proposal.soft_state_mut().balancer.next_death_search;
-    if now < *next_search {
-        return Ok(());
-    }
-    *next_search = now + IDLE_INTERVAL;
-
+pub(super) fn remove_obsolete_deaths(proposal: &mut Proposal<'_>) -> Result<(), EarlyReturn> {
     let image = proposal.state().clone();
     let obsolete: BTreeSet<NodeId> =
         image.stored_deaths().filter(|id| is_obsolete_death(&image, *id)).collect();
@@ -184,11 +199,13 @@ fn update_brokers(proposal: &mut Proposal<'_>, delay: Duration) -> Result<(), Ea
 
     let state = &mut proposal.soft_state_mut().balancer;
     let earlier = std::mem::replace(&mut state.repair.brokers, brokers.clone());
-    let count_replicas = |brokers: &mut dyn Iterator<Item = &NodeId>| {
+    let count_replicas = |brokers: &mut dyn Iterator<Item = &NodeId>| -> usize {
         brokers.map(|id| image.topics().broker_counts(*id).replicas).sum()
     };
     let status = &mut state.status.repair;
-    status.remaining_replicas = count_replicas(&mut brokers.leaving.iter());
+    status.offline_replicas = state.repair.offline_replicas;
+    status.remaining_replicas =
+        status.offline_replicas + count_replicas(&mut brokers.leaving.iter());
     status.outage_replicas = count_replicas(&mut brokers.outage.iter());
     status.leaving_brokers = brokers.leaving.into_iter().collect();
     status.outage = brokers.outage;
@@ -210,100 +227,143 @@ fn update_brokers(proposal: &mut Proposal<'_>, delay: Duration) -> Result<(), Ea
     Ok(())
 }
 
-/// Returns the replacements and the completions of the running plan, if that plan has just ended. A
-/// slow plan is reported but not abandoned, because the next plan would be as slow.
-fn poll_plan(
-    state: &mut BalancerState,
-    now: MonoTime,
-) -> Result<(Vec<Replacement>, Vec<PartitionId>), String> {
-    let Some(running) = state.repair.running.take() else {
-        return Ok(Default::default());
-    };
-    state.repair.next_plan = now + IDLE_INTERVAL;
-    let RepairPlan { replacements, completions, copies, waiting, blocked } =
-        match running.result.try_recv() {
-            Ok(result) => result?,
-            Err(TryRecvError::Disconnected) => return Err(DROPPED_JOB.to_owned()),
-            Err(TryRecvError::Empty) => {
-                let since = state.repair.running.insert(running).since;
-                let late = || format!("it still runs after {PLAN_TIMEOUT:?}");
-                return (now.since(since) < PLAN_TIMEOUT).then(Default::default).ok_or_else(late);
-            }
-        };
-
-    // A busy receiver is normal, and the other reasons are logged when they appear.
+/// Returns the changes of the running plan, if that plan has just ended, and reports the rest.
+fn take_plan(proposal: &mut Proposal<'_>) -> Result<Vec<PlannedChange>, EarlyReturn> {
+    let now = proposal.now();
+    let image = proposal.state().clone();
+    let state = &mut proposal.soft_state_mut().balancer;
     let status = &mut state.status.repair;
-    let earlier = std::mem::replace(&mut status.waiting, waiting);
-    status.blocked = blocked;
+
+    let plan = match state.repair.planner.poll_plan(now) {
+        None => return Ok(Vec::new()),
+        Some(Ok(plan)) => plan,
+
+        // Each driver reports the error of a task. The same failure is reported only once.
+        Some(Err(reason)) => {
+            state.repair.planner.delay_until(now + IDLE_INTERVAL);
+            if status.failure.replace(reason.clone()).as_ref() == Some(&reason) {
+                return Ok(Vec::new());
+            }
+            return Err(proposal.abandon(format_args!("the repair's plan has failed: {reason}")));
+        }
+    };
+
+    let earlier = std::mem::replace(&mut status.waiting, plan.waiting);
+    status.blocked = plan.blocked;
+    status.remaining_bytes = plan.remaining_bytes;
     status.failure = None;
-    status.copy_count = copies.start_times().count();
-    status.oldest_copy_age = copies.start_times().min().map(|started_at| now.since(started_at));
-    let is_new = |reason| reason != &WaitReason::ReceiverBusy && !earlier.contains_key(reason);
-    if status.waiting.keys().any(is_new) {
+    status.copy_count = plan.copies.iter().count();
+    let oldest = plan.copies.iter().map(CopyProgress::started_at).min();
+    status.oldest_copy_age = oldest.map(|started_at| now.since(started_at));
+
+    if status.waiting.keys().any(|reason| !reason.is_routine() && !earlier.contains_key(reason)) {
         let obstacles = status.describe(true);
         state.push_event(BalancerEvent::Blocked { obstacles });
     }
-    if let Some(event) = BalancerEvent::for_stalls(&running.input.image, &copies.new_stalls) {
+    if let Some(event) = BalancerEvent::for_stalls(&image, &plan.copies.new_stalls) {
         state.push_event(event);
     }
 
-    // Wait as long as this plan took, so that planning uses at most half of a processor.
-    state.repair.next_plan = now + now.since(running.since);
-    state.repair.idle_input =
-        (replacements.is_empty() && completions.is_empty()).then_some(running.input);
-    state.repair.copies = Arc::new(copies);
-    Ok((replacements, completions))
+    state.repair.copies = Arc::new(plan.copies);
+    state.repair.offline_replicas = plan.offline_replicas;
+    Ok(plan.changes)
 }
 
-fn begin_plan_if_due(
+/// Begins a plan of the repair, if one is due and could find something to do.
+fn repair_if_due(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
     settings: &BalancerSettings,
 ) {
     let image = proposal.state().clone();
     let now = proposal.now();
-    let BalancerState { repair, status, .. } = &mut proposal.soft_state_mut().balancer;
-    if repair.running.is_some() || now <= repair.next_plan {
+    let next_offset = proposal.next_offset();
+    let soft = proposal.soft_state_mut();
+    let reported = &soft.managers.disks;
+    let BalancerState { repair, status, .. } = &mut soft.balancer;
+
+    repair.recent.update(&image, reported, next_offset, now);
+    if !repair.planner.is_due(now) {
         return;
     }
-    if !repair.has_work() {
-        repair.idle_input = None;
+    if !repair.has_work() && repair.brokers.lagging.is_empty() {
+        repair.planner.idle_input = None;
         status.repair.failure = None;
+        status.repair.remaining_bytes = 0;
         status.repair.blocked.clear();
         return status.repair.waiting.clear();
     }
 
-    // Without a change, only the timeout of a copy can lead to another plan.
-    if let Some(idle) = &repair.idle_input
-        && (repair.copies.reassignments.is_empty() || now.since(idle.now) < IDLE_INTERVAL)
-        && idle.brokers.dead == repair.brokers.dead
-        && has_same_layout(&idle.image, &image)
-    {
+    let has_reports =
+        !status.disks.is_empty() || status.repair.waiting.contains_key(&WaitReason::NoReport);
+    if !repair.needs_plan(&image, has_reports, now) {
         return;
     }
 
-    let brokers = repair.brokers.clone();
-    let copies = repair.copies.clone();
-    let ended = std::mem::take(&mut repair.ended);
-    let input = RepairInput { image, now, settings: settings.clone(), brokers, copies, ended };
-    let (running, job) = RunningPlan::new(controller, input, now, plan::compute);
-    repair.running = Some(running);
-    proposal.spawn(job);
+    let input = RepairInput {
+        image,
+        now,
+        settings: settings.clone(),
+        brokers: repair.brokers.clone(),
+        disks: Disks::new(reported, &repair.recent, now),
+        copies: repair.copies.clone(),
+        ended: std::mem::take(&mut repair.ended),
+    };
+    match repair.planner.begin_plan(controller, input, now) {
+        Ok(job) => proposal.spawn(job),
+        Err(reason) => status.repair.failure = Some(reason),
+    }
 }
 
-/// Starts a replacement, unless its partition has changed since the plan, or its reason or its
-/// receiver no longer qualifies.
+/// Makes the planned changes of the partitions that have not changed since the plan.
+fn make_changes(
+    controller: &QuorumController,
+    proposal: &mut Proposal<'_>,
+    settings: &BalancerSettings,
+    changes: &[PlannedChange],
+) -> Result<(), EarlyReturn> {
+    let mut started = Vec::new();
+    let mut taken_back = Vec::new();
+    for &PlannedChange { id, partition_epoch, action } in changes {
+        let partition = proposal.state().topics().partition(id);
+        let Some(partition) = partition.filter(|now| now.partition_epoch == partition_epoch) else {
+            continue;
+        };
+
+        match action {
+            // The balancer may have been paused while the plan was computed.
+            Action::Replace { .. } if settings.is_paused => {}
+            Action::Replace { from, to } => {
+                started.extend(start_replacement(controller, proposal, id, &partition, from, to)?);
+            }
+            Action::TakeBack { receiver, bytes } => {
+                take_back(controller, proposal, id, &partition, receiver, bytes)?;
+                taken_back.push((id, receiver));
+            }
+            Action::Complete => {
+                controller.replication().complete_reassignment(proposal, id, &partition)?
+            }
+        }
+    }
+
+    let planned = changes.iter().filter(|change| matches!(change.action, Action::Replace { .. }));
+    super::record_moves(proposal, &started, planned.count());
+    if let Some(event) = BalancerEvent::for_take_backs(proposal.state(), &taken_back) {
+        proposal.soft_state_mut().balancer.push_event(event);
+    }
+    Ok(())
+}
+
+/// Starts a replacement, unless its reason or its receiver no longer qualifies.
 fn start_replacement(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
-    &Replacement { id, partition_epoch, from, to }: &Replacement,
+    id: PartitionId,
+    partition: &Partition,
+    from: NodeId,
+    to: NodeId,
 ) -> Result<Option<Move>, EarlyReturn> {
     let image = proposal.state();
-    let partition = image.topics().partition(id);
-    let Some(partition) = partition.filter(|now| now.partition_epoch == partition_epoch) else {
-        return Ok(None);
-    };
-
     let topic = TopicToPlace::existing(controller, image, id.topic);
     let mut rules = Rules::new(image, controller.placer());
     let current = partition.target_replicas();
@@ -311,9 +371,9 @@ fn start_replacement(
 
     let active = ActiveBrokers::from_proposal(proposal);
     let RepairState { brokers, copies, .. } = &proposal.soft_state().balancer.repair;
-    let has_reason = brokers.leaving.contains(&from) || copies.is_stalled(id, from);
+    let has_reason = brokers.is_leaving(image, partition, from) || copies.is_stalled(id, from);
     let has_receiver = if partition.has_replica(to) {
-        !brokers.leaving.contains(&to)
+        !brokers.is_leaving(image, partition, to)
     } else {
         active.get(to).is_some_and(|broker| may_receive(image, brokers, broker))
             && (!rules.has_rules(&topic)
@@ -324,10 +384,32 @@ fn start_replacement(
     }
 
     let gives_up_running = partition.is_reassigning() && active.get(from).is_some();
-    controller.replication().replace_replica(proposal, id, &partition, from, &target)?;
+    controller.replication().replace_replica(proposal, id, partition, from, &target)?;
 
     let now = proposal.now();
     let copies = Arc::make_mut(&mut proposal.soft_state_mut().balancer.repair.copies);
     copies.on_started(id, to, now, gives_up_running);
     Ok(Some(Move { topic: id.topic, partition: id.index, from, to, reason: MoveReason::Repair }))
+}
+
+/// Ends the copy to `receiver`. A replica that the reassignment is removing takes its place again,
+/// even if that replica is dead, so that the partition keeps its replication factor.
+fn take_back(
+    controller: &QuorumController,
+    proposal: &mut Proposal<'_>,
+    id: PartitionId,
+    partition: &Partition,
+    receiver: NodeId,
+    bytes: u64,
+) -> Result<(), EarlyReturn> {
+    let returning =
+        partition.removing.iter().copied().min_by_key(|node| !partition.is_in_isr(*node));
+    let current = partition.target_replicas().into_iter();
+    let target: NodeList =
+        current.filter_map(|node| if node == receiver { returning } else { Some(node) }).collect();
+    controller.replication().replace_replica(proposal, id, partition, receiver, &target)?;
+
+    let now = proposal.now();
+    proposal.soft_state_mut().balancer.repair.recent.on_taken_back(id, bytes, now);
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! Plans the next replacements of replicas, away from the event loop.
+//! Plans the next changes of the repair, away from the event loop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,16 +9,18 @@ use quorate_placement::TopicDescriber;
 use quorate_types::{MonoTime, NodeId, PartitionEpoch, catch_panic};
 
 use super::copies::Copies;
+use super::disks::{DiskState, Disks};
 use super::down_brokers::DownBrokers;
-use super::receivers::Receivers;
+use super::receivers::{Demand, Receivers};
 use crate::balancer::plan::{PlanContext, shorten};
+use crate::balancer::planner::Plan;
 use crate::balancer::{BlockedReplicas, WaitReason, WaitingPartitions};
 use crate::partitions::placement_rules::Rules;
 use crate::replication::awaited_replicas;
+use crate::shards::is_single_owner;
 
-/// The replacements of a plan start in one step of the event loop, which asks the placer about
-/// each.
-const MAX_REPLACEMENTS: usize = 40;
+/// The changes of a plan are made in one step of the event loop, which asks the placer about each.
+const MAX_CHANGES: usize = 40;
 
 /// Everything that a plan depends on.
 #[derive(Debug)]
@@ -27,6 +29,7 @@ pub(super) struct RepairInput {
     pub now: MonoTime,
     pub settings: BalancerSettings,
     pub brokers: DownBrokers,
+    pub disks: Disks,
     /// The copies as of the last plan, and the reassignments among them that have ended since.
     pub copies: Arc<Copies>,
     pub ended: BTreeSet<PartitionId>,
@@ -34,74 +37,150 @@ pub(super) struct RepairInput {
 
 #[derive(Debug, Default)]
 pub(super) struct RepairPlan {
-    pub replacements: Vec<Replacement>,
-    /// The covered reassignments that wait for no replica.
-    pub completions: Vec<PartitionId>,
+    pub changes: Vec<PlannedChange>,
     pub copies: Copies,
     pub waiting: BTreeMap<WaitReason, WaitingPartitions>,
     pub blocked: BTreeMap<NodeId, BlockedReplicas>,
+    pub offline_replicas: usize,
+    pub remaining_bytes: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Replacement {
+pub(super) struct PlannedChange {
     pub id: PartitionId,
     /// The state of the partition that the plan has seen.
     pub partition_epoch: PartitionEpoch,
-    /// The replica on `to` takes the place of the replica on `from`.
-    pub from: NodeId,
-    pub to: NodeId,
+    pub action: Action,
 }
 
-pub(super) fn compute(context: &PlanContext, input: &RepairInput) -> RepairPlan {
-    let image = &input.image;
-    let copies = input.copies.update(input);
-    let mut receivers = Receivers::new(input, &copies, Rules::new(image, context.plugins.placer()));
-    let mut plan = RepairPlan { copies, ..RepairPlan::default() };
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Action {
+    /// The replica on `to` takes the place of the replica on `from`.
+    Replace { from: NodeId, to: NodeId },
+    /// The copy to `receiver` ends after it has reached `bytes`, because that broker is full.
+    TakeBack { receiver: NodeId, bytes: u64 },
+    /// The reassignment waits for no replica. An unclean election completes no reassignment, and
+    /// its winner may never change its ISR.
+    Complete,
+}
 
-    for id in partitions_by_urgency(input, &plan.copies) {
-        let topic = image.topics().by_id(id.topic).filter(|topic| !topic.is_single_owner());
-        let Some((topic, partition)) = topic.zip(image.topics().partition(id)) else {
-            continue;
+/// Why a partition waits, and the details for an example.
+#[derive(Debug)]
+pub(super) struct Wait {
+    pub reason: WaitReason,
+    pub details: String,
+}
+
+impl From<WaitReason> for Wait {
+    fn from(reason: WaitReason) -> Wait {
+        Wait { reason, details: String::new() }
+    }
+}
+
+impl RepairInput {
+    pub(super) fn is_leaving(&self, partition: &Partition, node: NodeId) -> bool {
+        self.brokers.is_leaving(&self.image, partition, node)
+    }
+}
+
+impl Plan for RepairPlan {
+    type Input = RepairInput;
+
+    /// The next plan would be as slow.
+    const IS_ABANDONED_IF_LATE: bool = false;
+
+    fn compute(context: &PlanContext, input: &RepairInput) -> RepairPlan {
+        let copies = input.copies.update(input);
+        let rules = Rules::new(&input.image, context.plugins.placer());
+        let mut receivers = Receivers::new(input, &copies, rules);
+        let mut plan = RepairPlan { copies, ..RepairPlan::default() };
+
+        // These changes come first, because they add no load and may free a disk.
+        let covered = plan.copies.reassignments.keys();
+        let endings = covered.filter_map(|id| plan_ending(input, &plan.copies, *id));
+        plan.changes = endings.take(MAX_CHANGES).collect();
+        let ending: BTreeSet<PartitionId> = plan.changes.iter().map(|change| change.id).collect();
+
+        for id in partitions_by_urgency(input, &plan.copies) {
+            let partition = input.image.topics().partition(id).unwrap_or_default();
+            plan.count_remaining(input, id, &partition);
+            if !ending.contains(&id) {
+                plan.add_partition(context, input, &mut receivers, id, &partition);
+            }
+        }
+        plan
+    }
+
+    fn is_empty(&self) -> bool {
+        self.changes.is_empty()
+    }
+}
+
+impl RepairPlan {
+    fn count_remaining(&mut self, input: &RepairInput, id: PartitionId, partition: &Partition) {
+        let mut bytes = 0u64;
+        for &node in partition.replicas.iter().filter(|node| input.is_leaving(partition, **node)) {
+            self.offline_replicas += usize::from(!input.brokers.leaving.contains(&node));
+            if !partition.is_unfinished_copy(node) {
+                bytes = bytes.saturating_add(input.disks.needed_bytes(id));
+            }
+        }
+
+        for copy in partition.adding.iter().filter_map(|node| self.copies.get(id, *node)) {
+            bytes = bytes.saturating_sub(copy.largest_bytes());
+        }
+        self.remaining_bytes = self.remaining_bytes.saturating_add(bytes);
+    }
+
+    /// Plans the partition's next replacement, or counts why the partition waits.
+    fn add_partition(
+        &mut self,
+        context: &PlanContext,
+        input: &RepairInput,
+        receivers: &mut Receivers<'_>,
+        id: PartitionId,
+        partition: &Partition,
+    ) {
+        let Some(topic) = input.image.topics().by_id(id.topic) else {
+            return;
         };
 
-        let to_replace = replicas_to_replace(input, &plan.copies, id, &partition);
+        let to_replace = replicas_to_replace(input, &self.copies, id, partition);
         let result = if partition.leader.is_none() {
-            Err((WaitReason::NoLeader, String::new()))
+            Err(WaitReason::NoLeader.into())
         } else if to_replace.is_empty() {
-            let is_complete = partition.is_reassigning() && awaited_replicas(&partition).is_empty();
-            if is_complete && plan.completions.len() < MAX_REPLACEMENTS {
-                plan.completions.push(id);
-            }
-            continue;
+            return;
         } else if input.settings.is_paused {
-            Err((WaitReason::Paused, String::new()))
-        } else if plan.replacements.len() == MAX_REPLACEMENTS {
-            Err((WaitReason::ReceiverBusy, String::new()))
+            Err(WaitReason::Paused.into())
+        } else if self.changes.len() == MAX_CHANGES {
+            Err(WaitReason::PlanFull.into())
         } else {
             // A placer that panics for one topic must not stop the repair of the other topics.
-            let topic = context.describe_topic(image, topic.name());
-            catch_panic(|| plan_replacement(&mut receivers, &topic, id, &partition, &to_replace))
-                .unwrap_or_else(|panic| Err((WaitReason::PlacerFailed, format!("it {panic}"))))
+            let topic = context.describe_topic(&input.image, topic.name());
+            let plan = || plan_replacement(input, receivers, &topic, id, partition, &to_replace);
+            catch_panic(plan).unwrap_or_else(|panic| {
+                Err(Wait { reason: WaitReason::PlacerFailed, details: format!("it {panic}") })
+            })
         };
 
         match result {
-            Ok(replacement) => plan.replacements.push(replacement),
-            Err((reason, details)) => {
+            Ok(action) => {
+                let partition_epoch = partition.partition_epoch;
+                self.changes.push(PlannedChange { id, partition_epoch, action });
+            }
+            Err(Wait { reason, details }) => {
                 let separator = if details.is_empty() { "" } else { ": " };
                 let example =
                     || shorten(&format!("{}-{}{separator}{details}", topic.name(), id.index));
 
                 // A drain also waits if the receiver of its replica has to be replaced.
                 let waiting = to_replace.iter().chain(&partition.removing);
-                let leaving = waiting.filter(|node| input.brokers.leaving.contains(node));
-                plan.add_wait(reason, leaving.copied(), example);
+                let leaving = waiting.filter(|node| input.is_leaving(partition, **node));
+                self.add_wait(reason, leaving.copied(), example);
             }
         }
     }
-    plan
-}
 
-impl RepairPlan {
     /// Counts a partition that cannot replace its replicas on the `leaving` brokers now.
     fn add_wait(
         &mut self,
@@ -119,18 +198,43 @@ impl RepairPlan {
     }
 }
 
+/// Completes a covered reassignment, or takes its copy back. Both also happen during a pause.
+fn plan_ending(input: &RepairInput, copies: &Copies, id: PartitionId) -> Option<PlannedChange> {
+    // Without a leader, an unfinished copy may be all that is left. It also does not grow.
+    let partition = input.image.topics().partition(id).filter(|state| state.leader.is_some())?;
+
+    let take_back = |receiver: NodeId| {
+        let reported = input.disks.measurement(receiver)?.copies.get(&id)?;
+        let bytes = copies.get(id, receiver)?.largest_bytes();
+        (reported.is_paused && partition.is_unfinished_copy(receiver))
+            .then_some(Action::TakeBack { receiver, bytes })
+    };
+    let action = match awaited_replicas(&partition) {
+        awaited if awaited.is_empty() => Action::Complete,
+        awaited => awaited.into_iter().find_map(take_back)?,
+    };
+    Some(PlannedChange { id, partition_epoch: partition.partition_epoch, action })
+}
+
 /// The partitions with a leaving replica or a covered reassignment. Those with the fewest in-sync
 /// replicas are the closest to a loss, so they come first.
 fn partitions_by_urgency(input: &RepairInput, copies: &Copies) -> Vec<PartitionId> {
     let topics = input.image.topics();
-    let leaving = input.brokers.leaving.iter().flat_map(|broker| topics.replicas_on(*broker));
+    let DownBrokers { leaving, lagging, .. } = &input.brokers;
+    let leaving = leaving.union(lagging).flat_map(|&broker| {
+        topics.replicas_on(broker).filter(move |(_, partition)| input.is_leaving(partition, broker))
+    });
     let covered = copies.reassignments.keys().filter_map(|&id| Some((id, topics.partition(id)?)));
 
     let mut sorted: Vec<_> =
         leaving.chain(covered).map(|(id, partition)| (partition.isr.len(), id)).collect();
     sorted.sort_unstable();
     sorted.dedup();
-    sorted.into_iter().map(|(_, id)| id).collect()
+    sorted
+        .into_iter()
+        .map(|(_, id)| id)
+        .filter(|id| !is_single_owner(&input.image, id.topic))
+        .collect()
 }
 
 /// The replicas that should be replaced next, in the order in which they are tried.
@@ -145,48 +249,43 @@ fn replicas_to_replace(
     } else {
         partition.replicas.clone()
     };
-    replicas.retain(|node| input.brokers.leaving.contains(node) || copies.is_stalled(id, *node));
+    replicas.retain(|node| input.is_leaving(partition, *node) || copies.is_stalled(id, *node));
 
-    // Replacing a replica that is out of sync adds a copy, so that comes first.
+    // Replacing a replica that is out of sync enlarges the ISR, so that comes first.
     replicas.sort_by_key(|node| (partition.is_in_isr(*node), partition.is_in_elr(*node)));
     replicas
 }
 
 /// Replaces the first of `replicas` that has a receiver.
-///
-/// # Errors
-/// Why the partition waits, and the details for an example.
 fn plan_replacement(
+    input: &RepairInput,
     receivers: &mut Receivers<'_>,
     topic: &dyn TopicDescriber,
     id: PartitionId,
     partition: &Partition,
     replicas: &[NodeId],
-) -> Result<Replacement, (WaitReason, String)> {
+) -> Result<Action, Wait> {
+    let demand = Demand::new(input, id, partition);
+    let is_size_awaited = input.disks.reported_size(id).is_none()
+        && partition.leader.is_some_and(|leader| input.disks.state(leader) != DiskState::Silent);
+
     let mut refusal = None;
     for &from in replicas {
-        let to = match receivers.choose(topic, partition, from) {
-            Ok(to) => to,
-            Err(violation) if receivers.is_leaving(from) => {
-                let details = format!("the replica on broker {from} cannot move. {violation}");
-                refusal = Some((WaitReason::NoReceiver, details));
-                continue;
-            }
+        if let Some(to) = receivers.choose_removed(topic, partition, from) {
+            return Ok(Action::Replace { from, to });
+        }
+
+        match receivers.choose(topic, partition, from, demand) {
+            Ok(_) if is_size_awaited => return Err(WaitReason::NoReport.into()),
+            Ok(to) => return receivers.reserve(to, demand).map(|()| Action::Replace { from, to }),
+            Err(wait) if input.is_leaving(partition, from) => refusal = Some(wait),
+
             // A stalled copy may still end.
             Err(_) => {
-                refusal.get_or_insert((
-                    WaitReason::SlowCopy,
-                    format!("the receiver is broker {from}"),
-                ));
-                continue;
+                let details = format!("the receiver is broker {from}");
+                refusal.get_or_insert(Wait { reason: WaitReason::SlowCopy, details });
             }
-        };
-        if !partition.has_replica(to) {
-            receivers
-                .reserve(to)
-                .map_err(|reason| (reason, format!("the receiver is broker {to}")))?;
         }
-        return Ok(Replacement { id, partition_epoch: partition.partition_epoch, from, to });
     }
-    Err(refusal.unwrap_or((WaitReason::NoReceiver, String::new())))
+    Err(refusal.unwrap_or(WaitReason::NoReceiver.into()))
 }

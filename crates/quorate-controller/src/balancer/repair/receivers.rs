@@ -1,19 +1,26 @@
 //! Chooses the broker that takes the place of a replica.
 //!
-//! A receiver is not marked, cordoned or dead, and adds no violation of the placer's rules. The
-//! best receiver is chosen even if it is busy or restarting, and the replica then waits for it.
-//! Taking any free broker instead would cost many partitions a rack.
+//! A receiver is not marked, cordoned or dead, and adds no violation of the placer's rules.
+//!
+//! 1. **The best receiver is chosen even if it is busy or restarting,** and the replica then waits
+//!    for it. Taking any free broker instead would cost many partitions a rack.
+//! 2. **A partition with one replica in sync waits only for a better rack,** and not for a broker
+//!    that merely has fewer replicas.
+//! 3. **A receiver must end with one and a half reserves free.** The half leaves room for writes,
+//!    so that the receiver is not full a moment later. For a partition with one replica in sync,
+//!    which may be refusing writes, one reserve is enough.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use quorate_metadata::{BrokerRegistration, MetadataImage, NodeList, Partition};
+use quorate_metadata::{BrokerRegistration, MetadataImage, NodeList, Partition, PartitionId};
 use quorate_placement::{RuleViolations, TopicDescriber};
 use quorate_types::NodeId;
 
-use super::copies::Copies;
+use super::copies::{Copies, PARTS_PER_SLOT, slot_parts};
+use super::disks::DiskState;
 use super::down_brokers::DownBrokers;
-use super::plan::RepairInput;
+use super::plan::{RepairInput, Wait};
 use crate::balancer::WaitReason;
 use crate::partitions::placement_rules::Rules;
 
@@ -29,8 +36,26 @@ struct Receiver<'a> {
     stall_count: u32,
     weight: u32,
     replica_count: usize,
-    /// How many more copies the broker may make at the same time.
-    free_copies: usize,
+    /// The parts of its slots that no copy takes.
+    free_parts: usize,
+    is_report_awaited: bool,
+    /// `None` if nothing guards the broker's disks.
+    room: Option<Room>,
+}
+
+#[derive(Clone, Copy)]
+struct Room {
+    /// The bytes that will be free when all copies have ended.
+    free: u64,
+    reserve: u64,
+}
+
+/// What the copy of one replica needs of its receiver.
+#[derive(Clone, Copy)]
+pub(super) struct Demand {
+    bytes: u64,
+    slot_parts: usize,
+    is_last_replica: bool,
 }
 
 /// The smallest rank is the best. The fields are compared in their order.
@@ -41,22 +66,66 @@ struct Rank {
     failure_domains: Reverse<Vec<usize>>,
     staying_in_rack: usize,
     is_down: bool,
+    /// Rule 2.
+    delays_last_replica: bool,
     replicas_per_weight: u64,
     id: NodeId,
 }
 
+impl Demand {
+    pub(super) fn new(input: &RepairInput, id: PartitionId, partition: &Partition) -> Demand {
+        Demand {
+            bytes: input.disks.needed_bytes(id),
+            slot_parts: slot_parts(input.disks.reported_size(id)),
+            is_last_replica: partition.isr.len() == 1,
+        }
+    }
+}
+
+impl Receiver<'_> {
+    /// Rule 3.
+    fn has_room(&self, demand: Demand) -> bool {
+        self.room.is_none_or(|Room { free, reserve }| {
+            let margin = if demand.is_last_replica { reserve } else { reserve + reserve / 2 };
+            free >= demand.bytes.saturating_add(margin)
+        })
+    }
+
+    /// Why the copy cannot begin now, if it cannot.
+    fn obstacle(&self, demand: Demand) -> Option<WaitReason> {
+        if !self.registration.is_active() {
+            Some(WaitReason::ReceiverDown)
+        } else if self.is_report_awaited {
+            Some(WaitReason::NoReport)
+        } else {
+            (self.free_parts < demand.slot_parts).then_some(WaitReason::ReceiverBusy)
+        }
+    }
+}
+
 impl<'a> Receivers<'a> {
     pub(super) fn new(input: &'a RepairInput, copies: &Copies, rules: Rules<'a>) -> Receivers<'a> {
-        let RepairInput { image, settings, brokers, .. } = input;
+        let RepairInput { image, settings, brokers, disks, .. } = input;
+        let unmeasured = disks.unmeasured_bytes(image);
+
         let receiver = |registration: &'a BrokerRegistration| {
             let id = registration.id;
-            let active_count = copies.active_counts.get(&id).copied().unwrap_or(0);
+            let used_parts = copies.used_parts.get(&id).copied().unwrap_or(0);
+            let guarded = disks.measurement(id).filter(|_| settings.disk_reserve_percent > 0);
+            let room = guarded.map(|disk| Room {
+                free: disk.space.available_bytes.saturating_sub(*unmeasured.get(&id).unwrap_or(&0)),
+                reserve: settings.disk_reserve(disk.space),
+            });
+
             let receiver = Receiver {
                 registration,
                 stall_count: copies.stall_counts.get(&id).copied().unwrap_or(0),
                 weight: image.broker_settings(id).weight,
                 replica_count: image.topics().broker_counts(id).replicas,
-                free_copies: settings.max_receiver_copies.saturating_sub(active_count),
+                free_parts: (settings.max_receiver_copies * PARTS_PER_SLOT)
+                    .saturating_sub(used_parts),
+                is_report_awaited: disks.state(id) == DiskState::Awaited,
+                room,
             };
             (id, receiver)
         };
@@ -64,45 +133,57 @@ impl<'a> Receivers<'a> {
         Receivers { input, rules, brokers: allowed.map(receiver).collect() }
     }
 
-    pub(super) fn is_leaving(&self, broker: NodeId) -> bool {
-        self.input.brokers.leaving.contains(&broker)
+    /// A replica that the partition's reassignment is removing, and that can take the place of
+    /// `from` without a copy, because it is in sync.
+    pub(super) fn choose_removed(
+        &mut self,
+        topic: &dyn TopicDescriber,
+        partition: &Partition,
+        from: NodeId,
+    ) -> Option<NodeId> {
+        let input = self.input;
+        let current = partition.target_replicas();
+        let removed = partition.removing.iter().copied();
+        let in_sync = removed
+            .filter(|node| partition.is_in_isr(*node) && !input.is_leaving(partition, *node));
+        in_sync
+            .min_by_key(|node| best_target(&mut self.rules, topic, &current, from, *node).1.count)
     }
 
-    /// The best broker for the replica on `from`.
+    /// The best broker for a copy of the replica on `from`.
     ///
     /// # Errors
-    /// If there is none: a violation that has excluded a broker, or an empty text.
+    /// If there is none.
     pub(super) fn choose(
         &mut self,
         topic: &dyn TopicDescriber,
         partition: &Partition,
         from: NodeId,
-    ) -> Result<NodeId, String> {
-        let RepairInput { image, brokers: DownBrokers { leaving, .. }, .. } = self.input;
+        demand: Demand,
+    ) -> Result<NodeId, Wait> {
+        let input = self.input;
         let current = partition.target_replicas();
         let has_rules = self.rules.has_rules(topic);
         let max_violations = max_violations(&mut self.rules, topic, &current);
-        let mut violations_with = |to| match has_rules {
-            true => best_target(&mut self.rules, topic, &current, from, to).1,
-            false => RuleViolations::default(),
-        };
-
-        // An in-sync replica that the reassignment was removing needs no copy.
-        let removed = partition.removing.iter().copied();
-        let in_sync = removed.filter(|node| partition.is_in_isr(*node) && !leaving.contains(node));
-        if let Some(best) = in_sync.min_by_key(|node| violations_with(*node).count) {
-            return Ok(best);
-        }
-
-        let staying = current.iter().filter(|node| **node != from && !leaving.contains(node));
-        let racks: Vec<_> = staying.filter_map(|node| image.broker(*node)?.rack.as_ref()).collect();
+        let staying =
+            current.iter().filter(|node| **node != from && !input.is_leaving(partition, **node));
+        let racks: Vec<_> =
+            staying.filter_map(|node| input.image.broker(*node)?.rack.as_ref()).collect();
 
         let mut refusal = String::new();
+        let mut lacks_room = false;
         let candidates = self.brokers.iter().filter(|(id, _)| !partition.has_replica(**id));
         let ranks = candidates.filter_map(|(&to, receiver)| {
-            let violations = violations_with(to);
+            let violations = match has_rules {
+                true => best_target(&mut self.rules, topic, &current, from, to).1,
+                false => RuleViolations::default(),
+            };
             if violations.count > max_violations {
                 refusal = violations.reason;
+                return None;
+            }
+            if !receiver.has_room(demand) {
+                lacks_room = true;
                 return None;
             }
 
@@ -113,12 +194,24 @@ impl<'a> Receivers<'a> {
                 failure_domains: Reverse(violations.domain_counts),
                 staying_in_rack: racks.iter().filter(|other| Some(**other) == rack).count(),
                 is_down: !receiver.registration.is_active(),
+                delays_last_replica: demand.is_last_replica && receiver.obstacle(demand).is_some(),
                 replicas_per_weight: ((receiver.replica_count as u64) << 32)
                     / u64::from(receiver.weight),
                 id: to,
             })
         });
-        ranks.min().map(|best| best.id).ok_or(refusal)
+
+        match ranks.min() {
+            Some(best) => Ok(best.id),
+            None if lacks_room => {
+                let details = format!("the replica on broker {from} needs {} bytes", demand.bytes);
+                Err(Wait { reason: WaitReason::NoRoom, details })
+            }
+            None => {
+                let details = format!("the replica on broker {from} cannot move. {refusal}");
+                Err(Wait { reason: WaitReason::NoReceiver, details })
+            }
+        }
     }
 
     /// Plans a new replica on a chosen broker. A replica that must wait counts too, so that the
@@ -126,14 +219,21 @@ impl<'a> Receivers<'a> {
     ///
     /// # Errors
     /// If the copy cannot begin now.
-    pub(super) fn reserve(&mut self, id: NodeId) -> Result<(), WaitReason> {
+    pub(super) fn reserve(&mut self, id: NodeId, demand: Demand) -> Result<(), Wait> {
         let receiver = self.brokers.get_mut(&id).ok_or(WaitReason::NoReceiver)?;
         receiver.replica_count += 1;
-        if !receiver.registration.is_active() {
-            return Err(WaitReason::ReceiverDown);
+
+        if let Some(reason) = receiver.obstacle(demand) {
+            // The later partitions are less urgent. Their small copies must not keep taking the
+            // parts of the slot that this one waits for.
+            receiver.free_parts = 0;
+            return Err(Wait { reason, details: format!("the receiver is broker {id}") });
         }
-        receiver.free_copies =
-            receiver.free_copies.checked_sub(1).ok_or(WaitReason::ReceiverBusy)?;
+
+        receiver.free_parts -= demand.slot_parts;
+        if let Some(room) = &mut receiver.room {
+            room.free = room.free.saturating_sub(demand.bytes);
+        }
         Ok(())
     }
 }

@@ -249,6 +249,9 @@ fn log_event(event: &KafkaEvent) {
         KafkaEvent::Balancer(BalancerEvent::CopiesStalled { .. }) => {
             warn!(target: BROKERS, event = "copies_stalled", "{event}");
         }
+        KafkaEvent::Balancer(BalancerEvent::CopiesTakenBack { .. }) => {
+            warn!(target: BROKERS, event = "copies_taken_back", "{event}");
+        }
         KafkaEvent::Balancer(BalancerEvent::BrokersDead { .. }) => {
             warn!(target: BROKERS, event = "brokers_dead", "{event}");
         }

@@ -109,7 +109,7 @@ impl Status<'_> {
         problems.extend(
             self.balancer
                 .into_iter()
-                .flat_map(|status| balancer_problems(status, self.shows_names)),
+                .flat_map(|status| balancer_problems(self.image, status, self.shows_names)),
         );
 
         let period = CERTIFICATE_WARNING_PERIOD;
@@ -195,9 +195,11 @@ impl Status<'_> {
             labels.map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
         });
         let counts = self.image.topics().broker_counts(broker.id);
+        let disk = self.balancer.and_then(|status| status.disks.get(&broker.id));
         json!({
             "id": broker.id.0,
             "state": state,
+            "diskPercent": disk.map(|disk| disk.space.used_percent()),
             "address": address.and_then(|address| self.name(&address)),
             "isWorker": worker.is_some(),
             "labels": labels.and_then(|labels| self.name(&labels)),

@@ -129,14 +129,22 @@ function showQuorum(status) {
 }
 
 // The longest bar is that of the broker with the most, so that an imbalance shows however many brokers there are.
-function shareCell(kind, value, { total, max }) {
+function barCell(kind, value, max, format, title) {
   const filled = element("span");
   filled.style.width = `${(100 * value / Math.max(max, 1)).toFixed(1)}%`;
-  const cell = element(`td.share.${kind}`, element("div", element("span.bar", filled), element("small", number(value))));
-  cell.style.setProperty("--digits", `${number(max).length}ch`);
-  cell.title = `${(100 * value / Math.max(total, 1)).toFixed(1)} % of all ${kind}`;
+  const cell = element(`td.share.${kind}`, element("div", element("span.bar", filled), element("small", format(value))));
+  cell.style.setProperty("--digits", `${format(max).length}ch`);
+  cell.title = title;
   return cell;
 }
+
+const shareCell = (kind, value, { total, max }) =>
+  barCell(kind, value, max, number, `${(100 * value / Math.max(total, 1)).toFixed(1)} % of all ${kind}`);
+
+// Only the active controller knows the disks, and only those of brokers that report them.
+const diskCell = (percent) => percent === null
+  ? element("td.wide")
+  : barCell("disk.wide", percent, 100, (value) => `${value}%`, "The use of the directory with the least room");
 
 // A long name does not push the other brokers off the screen. Its tooltip has all of it.
 const clippedCell = (kind, name) => Object.assign(element(`td.wide.quiet.name.clipped.${kind}`, name), { title: name ?? "" });
@@ -145,6 +153,7 @@ function showBrokers({ balancer, brokers, hasNames, quorum, versions }) {
   const [rows, button] = fold("brokers", brokers.listed);
   const hasRacks = brokers.listed.some((broker) => broker.rack !== null);
   const hasLabels = brokers.listed.some((broker) => broker.labels !== null);
+  const hasDisks = brokers.listed.some((broker) => broker.diskPercent !== null);
   const workerCount = brokers.listed.filter((broker) => broker.isWorker).length;
   const hasOnlyWorkers = workerCount > 0 && workerCount === brokers.listed.length;
   const row = (broker) => element("tr",
@@ -153,12 +162,13 @@ function showBrokers({ balancer, brokers, hasNames, quorum, versions }) {
     hasNames && clippedCell("address", broker.address),
     hasRacks && clippedCell("rack", broker.rack),
     hasLabels && clippedCell("rack", broker.labels),
+    hasDisks && diskCell(broker.diskPercent),
     !hasOnlyWorkers && shareCell("replicas", broker.replicas, brokers.replicas),
     shareCell("leaders", broker.leaders, brokers.leaders));
   const head = element("tr",
     element("th", "Id"), element("th", "State"),
     hasNames && element("th.wide", "Address"), hasRacks && element("th.wide", "Rack"),
-    hasLabels && element("th.wide", "Labels"),
+    hasLabels && element("th.wide", "Labels"), hasDisks && element("th.wide", "Disk"),
     !hasOnlyWorkers && element("th", "Replicas"), element("th", hasOnlyWorkers ? "Shards" : "Leaders"));
 
   const noBrokers = quorum.isReady ? "No broker has registered." : "This controller knows no broker.";

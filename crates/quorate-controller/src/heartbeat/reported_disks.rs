@@ -1,0 +1,165 @@
+//! The disks and the sizes of replicas, as brokers report them in their heartbeats.
+//!
+//! Nothing here is replicated: a new active controller learns it all again. A report is input from
+//! the network, so it counts only for the sender's own replicas, and all sums of sizes saturate.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_metadata::{MetadataImage, PartitionId};
+use quorate_protocol::extensions::{DiskReport, Extension, TopicSizes};
+use quorate_protocol::messages::BrokerHeartbeatRequest;
+use quorate_protocol::records::MetadataRecord;
+use quorate_types::{DiskSpace, MonoTime, NodeId, Offset, TopicId};
+
+/// Stands for a size that no leader has reported. Reported sizes are at most `i64::MAX`.
+const UNKNOWN_SIZE: u64 = u64::MAX;
+
+/// What the active controller has heard. A clone is cheap, and shares the sizes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ReportedDisks {
+    active_since: MonoTime,
+    /// The brokers that have sent a heartbeat, with the report of their last one.
+    brokers: im::OrdMap<NodeId, Option<Arc<ReportedDisk>>>,
+    /// The size of each partition on its leader, by the partition's index.
+    sizes: im::OrdMap<TopicId, Arc<Vec<u64>>>,
+}
+
+/// One measurement of a broker.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ReportedDisk {
+    /// The directory with the least room.
+    pub space: DiskSpace,
+    /// The measurement includes the effects of all records before this offset.
+    pub metadata_end: Offset,
+    measured_at: MonoTime,
+    /// The broker may have more copies than fit into its report.
+    pub copies: BTreeMap<PartitionId, ReportedCopy>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ReportedCopy {
+    pub bytes: u64,
+    pub is_paused: bool,
+}
+
+impl ReportedDisks {
+    pub(crate) fn new(now: MonoTime) -> ReportedDisks {
+        ReportedDisks { active_since: now, brokers: im::OrdMap::new(), sizes: im::OrdMap::new() }
+    }
+
+    /// Whether this controller is so new that it cannot tell yet if the broker reports.
+    pub(crate) fn is_unheard(&self, broker: NodeId, now: MonoTime) -> bool {
+        !self.brokers.contains_key(&broker) && now.since(self.active_since) <= DiskReport::MAX_AGE
+    }
+
+    /// The broker's measurement, unless it has none or has only an outdated one.
+    pub(crate) fn get(&self, broker: NodeId, now: MonoTime) -> Option<&ReportedDisk> {
+        let disk = self.brokers.get(&broker)?.as_deref()?;
+        (now.since(disk.measured_at) <= DiskReport::MAX_AGE).then_some(disk)
+    }
+
+    /// All brokers that have a [measurement](Self::get).
+    pub(crate) fn iter(&self, now: MonoTime) -> impl Iterator<Item = (NodeId, &ReportedDisk)> {
+        self.brokers.keys().filter_map(move |id| Some((*id, self.get(*id, now)?)))
+    }
+
+    /// The size that a leader of the partition has last reported.
+    pub(crate) fn size(&self, id: PartitionId) -> Option<u64> {
+        let size = self.sizes.get(&id.topic)?.get(usize::try_from(id.index).ok()?)?;
+        Some(*size).filter(|size| *size != UNKNOWN_SIZE)
+    }
+
+    /// Leaders report no sizes while the repair is off, so the known sizes would become outdated.
+    pub(crate) fn forget_sizes(&mut self) {
+        self.sizes.clear();
+    }
+
+    /// Stores the report of a valid heartbeat, or notes that it has none.
+    pub(crate) fn on_heartbeat(
+        &mut self,
+        image: &MetadataImage,
+        request: &BrokerHeartbeatRequest,
+        received_at: MonoTime,
+    ) {
+        let broker = NodeId(request.broker_id);
+        let report = DiskReport::find_in(&request.unknown_tags);
+        let disk = report.as_ref().and_then(|report| read_disk(image, broker, report, received_at));
+        self.brokers.insert(broker, disk.map(Arc::new));
+
+        for topic in report.iter().flat_map(|report| &report.led) {
+            self.store_sizes(image, broker, topic);
+        }
+    }
+
+    fn store_sizes(&mut self, image: &MetadataImage, broker: NodeId, reported: &TopicSizes) {
+        let Some(topic) = image.topics().by_id(TopicId(reported.topic_id)) else {
+            return;
+        };
+
+        for size in &reported.partitions {
+            let is_leader =
+                topic.partition(size.index).is_some_and(|state| state.leader == Some(broker));
+            let (true, Ok(bytes)) = (is_leader, u64::try_from(size.bytes)) else {
+                continue;
+            };
+
+            let sizes = Arc::make_mut(self.sizes.entry(topic.id()).or_default());
+            sizes.resize(topic.partition_count(), UNKNOWN_SIZE);
+            if let Some(known) = sizes.get_mut(size.index as usize) {
+                *known = bytes;
+            }
+        }
+    }
+
+    pub(crate) fn on_record_appended(&mut self, record: &MetadataRecord) {
+        match record {
+            // A new process may have another disk.
+            MetadataRecord::RegisterBroker(record) => {
+                self.brokers.remove(&NodeId(record.broker_id));
+            }
+            MetadataRecord::UnregisterBroker(record) => {
+                self.brokers.remove(&NodeId(record.broker_id));
+            }
+            MetadataRecord::RemoveTopic(record) => {
+                self.sizes.remove(&TopicId(record.topic_id));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// `None` if the numbers describe no disk.
+fn read_disk(
+    image: &MetadataImage,
+    broker: NodeId,
+    report: &DiskReport,
+    received_at: MonoTime,
+) -> Option<ReportedDisk> {
+    let total_bytes = u64::try_from(report.total_bytes).ok().filter(|total| *total > 0)?;
+    let available_bytes = u64::try_from(report.free_bytes).ok()?.min(total_bytes);
+    let age = Duration::from_millis(u64::try_from(report.age_ms).ok()?);
+    if age > DiskReport::MAX_AGE {
+        return None;
+    }
+
+    let mut copies = BTreeMap::new();
+    for topic in &report.copies {
+        for size in &topic.partitions {
+            let id = PartitionId::new(TopicId(topic.topic_id), size.index);
+            if image.topics().partition(id).is_some_and(|partition| partition.has_replica(broker))
+                && let Ok(bytes) = u64::try_from(size.bytes)
+            {
+                copies.insert(id, ReportedCopy { bytes, is_paused: size.is_paused });
+            }
+        }
+    }
+
+    Some(ReportedDisk {
+        space: DiskSpace { available_bytes, total_bytes },
+        metadata_end: Offset(report.metadata_end),
+        measured_at: received_at - age,
+        copies,
+    })
+}
