@@ -232,6 +232,21 @@ impl ReplicaStorage for Store {
     fn close(&mut self, _: &ReplicaDirectory) -> io::Result<()> {
         self.partitions.values_mut().try_for_each(|partition| partition.replica.close())
     }
+
+    fn measure(
+        &mut self,
+        dir: &ReplicaDirectory,
+        replicas: &[PartitionId],
+    ) -> io::Result<Option<DirectoryUsage>> {
+        let size = |id: &PartitionId| {
+            let path = log_path(*id, dir);
+            Ok(self.files.file_size(&path)?
+                + self.files.file_size(&path.with_extension("checkpoint"))?)
+        };
+        let replica_bytes = replicas.iter().map(size).collect::<io::Result<_>>()?;
+        let space = self.files.space(dir.path())?;
+        Ok(space.map(|space| DirectoryUsage { space, replica_bytes }))
+    }
 }
 
 impl Replication for Store {

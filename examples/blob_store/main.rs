@@ -41,7 +41,15 @@ enum Command {
     /// Runs controller 1, 2 or 3
     Controller { id: i32, directory: PathBuf },
     /// Runs a data node, whose disk is `ssd` or `hdd`
-    Node { id: i32, directory: PathBuf, address: String, disk: String },
+    Node {
+        id: i32,
+        directory: PathBuf,
+        address: String,
+        disk: String,
+        /// The bytes that the node may use, if it shares its disk with others
+        #[arg(long)]
+        capacity: Option<u64>,
+    },
     /// Prints all buckets, and then their changes
     Watch,
     #[command(flatten)]
@@ -70,9 +78,9 @@ fn main() -> anyhow::Result<ExitCode> {
         Command::Controller { id, directory } => {
             run(run_controller(NodeId(id), directory, &controllers))
         }
-        Command::Node { id, directory, address, disk } => {
+        Command::Node { id, directory, address, disk, capacity } => {
             let spec = BrokerSpec::new(NodeId(id), directory, &controllers)?;
-            run(run_node(spec.with_label("disk", disk), &address))
+            run(run_node(spec.with_label("disk", disk), &address, capacity))
         }
         Command::Watch => run(watch(&controllers)),
         Command::Client(command) => run(async {
@@ -101,8 +109,8 @@ async fn run_controller(id: NodeId, directory: PathBuf, controllers: &str) -> an
     Ok(controller.shutdown().await?)
 }
 
-async fn run_node(spec: BrokerSpec, address: &str) -> anyhow::Result<()> {
-    let broker = node::start(spec, address).await?;
+async fn run_node(spec: BrokerSpec, address: &str, capacity: Option<u64>) -> anyhow::Result<()> {
+    let broker = node::start(spec, address, capacity).await?;
     wait_for_stop(broker.stopped()).await?;
     Ok(broker.shutdown().await?)
 }

@@ -23,11 +23,16 @@ const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
 /// fetches of in-sync replicas, and therefore the commits.
 static CATCHING_UP: Semaphore = Semaphore::const_new(16);
 
-pub async fn start(spec: BrokerSpec, address: &str) -> anyhow::Result<RunningBroker> {
+pub async fn start(
+    spec: BrokerSpec,
+    address: &str,
+    capacity: Option<u64>,
+) -> anyhow::Result<RunningBroker> {
     let listener = TcpListener::bind(address).await?;
     let peers = Peers::default();
     let spawn_fetcher = move |replica| Some(tokio::spawn(follow(replica, peers.clone())));
-    let storage = Storage::new(Arc::new(OsVfs), Arc::new(spawn_fetcher));
+    let mut storage = Storage::new(Arc::new(OsVfs), Arc::new(spawn_fetcher));
+    storage.capacity = capacity;
     let broker = spec.with_address(address).with_storage(storage.clone()).start().await?;
 
     tokio::spawn(accept(listener, storage.clone(), broker.handle()));

@@ -60,6 +60,8 @@ impl Drop for HostedReplica {
 pub struct Storage {
     files: Arc<dyn Vfs>,
     spawn_fetcher: SpawnFetcher,
+    /// The bytes that this node may use, if it shares its disk with others.
+    pub capacity: Option<u64>,
     /// Every request needs this lock, so never wait for the disk while holding it.
     replicas: Arc<Mutex<BTreeMap<PartitionId, Arc<HostedReplica>>>>,
 }
@@ -70,7 +72,7 @@ fn log_path(id: PartitionId, dir: &ReplicaDirectory) -> PathBuf {
 
 impl Storage {
     pub fn new(files: Arc<dyn Vfs>, spawn_fetcher: SpawnFetcher) -> Storage {
-        Storage { files, spawn_fetcher, replicas: Arc::default() }
+        Storage { files, spawn_fetcher, capacity: None, replicas: Arc::default() }
     }
 
     pub fn replica(&self, id: PartitionId) -> Option<Replica> {
@@ -150,5 +152,16 @@ impl ReplicaStorage for Storage {
     fn close(&mut self, dir: &ReplicaDirectory) -> io::Result<()> {
         self.all().iter().try_for_each(|hosted| hosted.replica.lock().close())?;
         self.files.sync_dir(dir.path())
+    }
+
+    fn measure(
+        &mut self,
+        dir: &ReplicaDirectory,
+        replicas: &[PartitionId],
+    ) -> io::Result<Option<DirectoryUsage>> {
+        let size = |id: &PartitionId| self.files.file_size(&log_path(*id, dir));
+        let replica_bytes = replicas.iter().map(size).collect::<io::Result<_>>()?;
+        let space = self.files.space_within(dir.path(), self.capacity)?;
+        Ok(space.map(|space| DirectoryUsage { space, replica_bytes }))
     }
 }

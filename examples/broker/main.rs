@@ -5,6 +5,8 @@
 //! cargo run --release --example broker -- broker.properties
 //! ```
 //!
+//! If several brokers share a disk, give each a capacity in bytes as a second argument.
+//!
 //! `mod.rs` beside this file describes what the broker does, and what it leaves out.
 
 use anyhow::Context;
@@ -19,10 +21,11 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt().with_ansi(false).init();
-    let path = std::env::args().nth(1).context("usage: broker FILE.properties")?;
+    let usage = "usage: broker FILE.properties [CAPACITY_IN_BYTES]";
+    let spec = BrokerSpec::from_properties(std::env::args().nth(1).context(usage)?)?;
+    let capacity = std::env::args().nth(2).map(|bytes| bytes.parse()).transpose().context(usage)?;
 
-    let (broker, _task) =
-        quorate_examples::broker::start(BrokerSpec::from_properties(path)?).await?;
+    let (broker, _task) = quorate_examples::broker::start_with_capacity(spec, capacity).await?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     tracing::info!("broker {} serves records", broker.id());

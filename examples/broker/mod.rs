@@ -37,5 +37,5 @@ mod validation;
 pub use log::PartitionLog;
 pub use partition::{AppendedBatch, KafkaReplica};
 pub use replicas::Replicas;
-pub use server::start;
+pub use server::{start, start_with_capacity};
 pub use validation::{TopicConfig, validate_batch};

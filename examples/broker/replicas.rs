@@ -10,8 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use quorate::broker::replicas::{
-    AssignedReplica, PartitionReplica, RemovalReason, ReplicaDirectory, ReplicaFetchResponse,
-    ReplicaStorage,
+    AssignedReplica, DirectoryUsage, PartitionReplica, RemovalReason, ReplicaDirectory,
+    ReplicaFetchResponse, ReplicaStorage,
 };
 use quorate::metadata::PartitionId;
 use quorate::protocol::messages::fetch::{
@@ -40,6 +40,8 @@ pub struct Replicas {
     files: Arc<dyn Vfs>,
     by_id: Arc<RwLock<BTreeMap<PartitionId, SharedReplica>>>,
     on_assign: Arc<dyn Fn() + Send + Sync>,
+    /// The bytes that the broker may use in each directory, if it shares the disk with others.
+    pub capacity: Option<u64>,
 }
 
 /// The library calls these methods, one at a time.
@@ -109,12 +111,23 @@ impl ReplicaStorage for Replicas {
         }
         self.files.sync_dir(directory.path())
     }
+
+    fn measure(
+        &mut self,
+        directory: &ReplicaDirectory,
+        replicas: &[PartitionId],
+    ) -> io::Result<Option<DirectoryUsage>> {
+        let size = |id: &PartitionId| self.files.file_size(&directory.path().join(file_name(*id)));
+        let replica_bytes = replicas.iter().map(size).collect::<io::Result<_>>()?;
+        let space = self.files.space_within(directory.path(), self.capacity)?;
+        Ok(space.map(|space| DirectoryUsage { space, replica_bytes }))
+    }
 }
 
 impl Replicas {
     /// Creates an empty set. `on_assign` is called whenever there may be something new to fetch.
     pub fn new(files: Arc<dyn Vfs>, on_assign: impl Fn() + Send + Sync + 'static) -> Replicas {
-        Replicas { files, by_id: Arc::default(), on_assign: Arc::new(on_assign) }
+        Replicas { files, by_id: Arc::default(), on_assign: Arc::new(on_assign), capacity: None }
     }
 
     /// The replica of a partition.

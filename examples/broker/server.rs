@@ -28,8 +28,18 @@ const MAX_ENTRIES: usize = 100_000;
 /// Starts a broker that stores records, on a multi-threaded tokio runtime. Returns when the broker
 /// is unfenced. The returned task serves requests and replicates until the broker has stopped.
 pub async fn start(spec: BrokerSpec) -> Result<(RunningBroker, JoinHandle<()>), StartError> {
+    start_with_capacity(spec, None).await
+}
+
+/// Like [`start`], for a broker that shares its disk with others. It reports that each of its
+/// directories has `capacity` bytes, instead of the size of the disk.
+pub async fn start_with_capacity(
+    spec: BrokerSpec,
+    capacity: Option<u64>,
+) -> Result<(RunningBroker, JoinHandle<()>), StartError> {
     let (assigned, assignments) = watch::channel(());
-    let replicas = Replicas::new(Arc::new(OsVfs), move || assigned.send_replace(()));
+    let mut replicas = Replicas::new(Arc::new(OsVfs), move || assigned.send_replace(()));
+    replicas.capacity = capacity;
 
     let broker = spec
         .with_storage(replicas.clone())

@@ -248,8 +248,9 @@ impl Nodes {
         let replicas = self.layout.brokers.len().min(3);
         spec.topic_defaults.insert("default.replication.factor".to_owned(), replicas.to_string());
 
-        let start =
-            async move { quorate_examples::broker::start(spec).await.with_context(cannot_start) };
+        // The brokers share a disk, so each reports a share of it.
+        let start = quorate_examples::broker::start_with_capacity(spec, Some(10 << 30));
+        let start = async move { start.await.with_context(cannot_start) };
         self.starting_brokers.spawn_on(start, self.runtime.handle());
         Ok(())
     }

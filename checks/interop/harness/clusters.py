@@ -110,12 +110,14 @@ class ExampleBroker(StockBroker):
     """The process of the `broker` example, with the properties file of a stock broker."""
 
     STARTED = "serves records"
+    # So that no suite depends on how full the machine's disk is.
+    CAPACITY = 1 << 40
 
     def new_server(self, name, log):
         program = self.context.example.with_name("broker")
         if not program.exists():
             raise Failed(f"no {program}: cargo build --release --example broker")
-        return Server(name, [program, self.properties], log)
+        return Server(name, [program, self.properties, str(self.CAPACITY)], log)
 
     def format(self, *args):
         words = [

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use quorate::broker::replicas::LogEntry;
 use quorate::metadata::{Partition, PartitionId};
 use quorate::routing::Routes;
+use quorate::storage::vfs::{OsVfs, Vfs};
 use quorate::types::{NodeId, Offset};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -41,6 +42,8 @@ struct Processes {
     running: BTreeMap<i32, ChildGuard>,
     /// Whether each sync of a data node takes 5 ms, and is listed in a file.
     has_slow_syncs: bool,
+    /// The bytes that each data node may use.
+    capacity: u64,
 }
 
 impl Processes {
@@ -52,6 +55,7 @@ impl Processes {
             first_node_port: free_base_port(),
             running: BTreeMap::new(),
             has_slow_syncs: false,
+            capacity: 10 << 30,
         }
     }
 
@@ -74,6 +78,7 @@ impl Processes {
         if role == "node" {
             command.arg(format!("127.0.0.1:{}", self.first_node_port + id as u16 - 11));
             command.arg(if id == HDD { "hdd" } else { "ssd" });
+            command.args(["--capacity", &self.capacity.to_string()]);
         }
 
         let log =
@@ -101,6 +106,10 @@ impl Processes {
         let output = command.args(arguments.split_whitespace()).output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{arguments}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn used_percent(&self, id: i32) -> u32 {
+        OsVfs.space_within(&self.path(id), Some(self.capacity)).unwrap().unwrap().used_percent()
     }
 
     fn read_log(&self, node: NodeId, id: PartitionId) -> Vec<LogEntry> {
@@ -298,7 +307,9 @@ async fn slow_the_controller_restores_the_blobs_of_a_lost_node_and_drains_anothe
     processes.run("brokers drain 12 --no-wait --bootstrap-controller @");
     let health = || processes.run_with_exit_code("health --bootstrap-controller @", 1);
     wait_until("health explains the wait", || {
-        health().contains("8 partition(s) waits for another broker")
+        health().contains(
+            "8 replicas cannot leave broker 12, because the repair waits for another broker",
+        )
     })
     .await;
     assert!(!health().contains("rebalance") && !health().contains("is drained"));
@@ -317,6 +328,45 @@ async fn slow_the_controller_restores_the_blobs_of_a_lost_node_and_drains_anothe
     for line in ["broker(s) 11 declared dead", "left broker(s) 11", "left broker(s) 12"] {
         assert!(logs.contains(line), "{line}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, so CI runs it"]
+async fn slow_nearly_full_nodes_survive_a_death_and_the_repair_ends_when_a_node_joins() {
+    let mut processes = Processes::new();
+    processes.capacity = 16_000_000;
+    [1, 2, 3, 11, 12, 13, 14].into_iter().for_each(|id| processes.start(id));
+    let mut clients = Clients::new(&processes).await;
+    wait_until("the nodes run", || (11..=14).all(|id| clients.is_active(id))).await;
+
+    // Each node has 12 replicas of about a megabyte.
+    processes
+        .run("topics create t -p 16 -r 3 --config min.insync.replicas=2 --bootstrap-controller @");
+    let blob = Bytes::from(vec![7; 1_020_000]);
+    let mut stored = Vec::new();
+    for partition in 0..16 {
+        stored.push(clients.router.put("t", partition, blob.clone()).await.unwrap().1);
+        clients.start_writer("t", partition);
+    }
+    assert!((11..=14).all(|id| processes.used_percent(id) >= 77));
+
+    processes.running.remove(&11);
+    let health = || processes.run_with_exit_code("health --bootstrap-controller @", 1);
+    wait_until("the node is fenced", || !clients.is_active(11)).await;
+    wait_until("the repair waits for room", || health().contains("waits for room")).await;
+    clients.wait_for_writes().await;
+    for (partition, offset) in (0..).zip(stored) {
+        assert_eq!(clients.router.get("t", partition, offset).await.unwrap(), blob);
+    }
+    assert!(processes.run("brokers list --bootstrap-controller @ --json").contains("usedPercent"));
+
+    processes.start(FIFTH);
+    wait_until("the dead node has no replicas", || clients.replica_count(11) == 0).await;
+    clients.wait_for_full_isrs().await;
+    clients.writers.shutdown().await;
+
+    assert!([12, 13, 14, FIFTH].into_iter().all(|id| processes.used_percent(id) < 90));
+    check_acknowledged_blobs(&processes, &clients).await;
 }
 
 /// Compares the files of each partition's three replicas with the blobs that were acknowledged.

@@ -98,7 +98,7 @@ async fn the_same_configuration_runs_in_the_full_node() -> anyhow::Result<()> {
         let spec = BrokerSpec::new(NodeId(id), data.join(format!("broker-{id}")), &address)?
             .with_listener(endpoint, socket)
             .with_label("disk", disk);
-        brokers.push(quorate_examples::broker::start(spec).await?);
+        brokers.push(quorate_examples::broker::start_with_capacity(spec, Some(1 << 30)).await?);
     }
 
     let client = ManagerClient::<Search>::new(&address)?;

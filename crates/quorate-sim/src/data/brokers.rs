@@ -13,10 +13,11 @@ use quorate_broker::replicas::{
 use quorate_kafka_node::broker::BrokerNode;
 use quorate_metadata::PartitionId;
 use quorate_storage::vfs::{Crash, MemVfs, Vfs};
-use quorate_types::{IncarnationId, NodeId, Offset};
+use quorate_types::{DiskSpace, IncarnationId, NodeId, Offset};
 
 use super::Replication;
 use super::clients::PendingAppend;
+use super::full_disks::SLOW_FETCH_PAUSE;
 use super::invariants::violation;
 use super::simulation::{DataEvent, DataSimulation};
 use crate::kafka::KafkaCluster;
@@ -30,6 +31,10 @@ const FETCH_TIMEOUT: Duration = Duration::from_millis(100);
 const RETRANSMISSION_DELAY: Duration = Duration::from_millis(200);
 /// The usual duration of a job.
 const JOB_TIME: (Duration, Duration) = (Duration::from_micros(100), Duration::from_millis(5));
+
+/// A disk that no run fills.
+pub(super) const LARGE_DISK: DiskSpace =
+    DiskSpace { available_bytes: 1 << 30, total_bytes: 1 << 30 };
 
 /// The records of a broker's machine.
 pub(super) struct DataBroker<R: Replication> {
@@ -92,6 +97,7 @@ impl Wake for WakeFlag {
 impl<R: Replication> DataBroker<R> {
     pub(super) fn new(config: &ReplicaStorageConfig) -> DataBroker<R> {
         let files = MemVfs::new();
+        files.set_space(Some(LARGE_DISK));
         for (_, path) in &config.directories {
             files.create_dir_all(path).expect("a new disk has no faults");
         }
@@ -470,6 +476,7 @@ impl<R: Replication> DataSimulation<R> {
         let is_blocked = self.nodes.net.is_blocked(from, to);
         let now = self.clock(to).mono;
         let max_bytes = if self.nodes.rng.one_in(8) { 1 } else { 1 << 20 };
+        let max_bytes = self.slow_fetch_bytes.unwrap_or(max_bytes);
         let Some(leader) = self.process(to).filter(|_| !is_blocked) else {
             if let Some(fetcher) = fetcher {
                 self.schedule(FETCH_TIMEOUT, DataEvent::SendFetch(fetcher));
@@ -531,6 +538,7 @@ impl<R: Replication> DataSimulation<R> {
 
         // The pause takes the place of a leader that waits for new records.
         let pause = if has_progress { Duration::ZERO } else { self.pause() };
+        let pause = self.slow_fetch_bytes.map_or(pause, |_| SLOW_FETCH_PAUSE);
         self.schedule(pause, DataEvent::SendFetch(fetcher));
         Ok(())
     }

@@ -52,6 +52,7 @@ mod clients;
 mod disasters;
 mod entry_archive;
 mod faults;
+mod full_disks;
 mod invariants;
 mod losses;
 mod manager_workload;

@@ -89,7 +89,7 @@ impl<R: Replication> DataSimulation<R> {
         })
     }
 
-    fn set_mark(&mut self, broker: NodeId, mark: Option<BrokerMark>) -> CheckResult {
+    pub(super) fn set_mark(&mut self, broker: NodeId, mark: Option<BrokerMark>) -> CheckResult {
         self.nodes.note(None, || format!("the operator marks {broker} with {mark:?}"));
         self.nodes.send_to_controller(mark_request(broker, mark))
     }

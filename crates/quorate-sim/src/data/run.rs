@@ -188,6 +188,9 @@ impl<R: Replication> Workload for DataSimulation<R> {
         }
 
         self.compare_replicas()?;
+        if self.has_repair {
+            self.fill_disks_with_copies()?;
+        }
 
         // The settings and rules of a manager's controller may forbid removals. After a repair,
         // some brokers are dead.

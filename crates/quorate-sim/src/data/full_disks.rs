@@ -1,0 +1,108 @@
+//! The last phase of a run with the repair: the disks become finite, and only copies fill them. A
+//! write to a full disk fails its directory, as it would stop a real node, and that is a violation.
+//!
+//! Each of the two guards gets a case that the other cannot catch:
+//!
+//! 1. A broker is drained, and each other broker has room for one replica. These copies end long
+//!    before the next measurement, so only the controller's own count protects the disks.
+//! 2. An operator moves a partition to a broker that lacks the room. This copy is slow, and only
+//!    the broker's pause protects the disk.
+
+use std::time::Duration;
+
+use quorate_broker::replicas::ReplicaStorage;
+use quorate_metadata::balancing::BrokerMark;
+use quorate_metadata::{MetadataImage, PartitionId};
+use quorate_types::{DiskSpace, NodeId};
+
+use super::Replication;
+use super::brokers::LARGE_DISK;
+use super::removals::reassignment_request;
+use super::simulation::DataSimulation;
+use crate::kafka::driver::Workload;
+use crate::violation::CheckResult;
+
+/// The time in which each broker measures twice, and reports that.
+const REPORT_TIME: Duration = Duration::from_secs(3);
+
+/// A slow copy fetches this many times, with this pause.
+const SLOW_FETCH_COUNT: u32 = 100;
+pub(super) const SLOW_FETCH_PAUSE: Duration = Duration::from_millis(100);
+
+/// In a smaller log, a single entry is too large a part.
+const MIN_LOG_BYTES: u64 = 4000;
+
+impl<R: Replication> DataSimulation<R> {
+    /// Does nothing if the storage measures nothing. The producers must be paused.
+    pub(super) fn fill_disks_with_copies(&mut self) -> CheckResult {
+        self.trim_one_in = 0;
+        let running = self.running_brokers();
+        for &broker in &running {
+            self.set_mark(broker, None)?;
+        }
+
+        let sizes = self
+            .partitions
+            .clone()
+            .into_iter()
+            .filter_map(|id| Some((self.size_on_leader(id)?, id)));
+        let Some((bytes, largest)) = sizes.max().filter(|(bytes, _)| *bytes >= MIN_LOG_BYTES)
+        else {
+            return Ok(());
+        };
+        let Some(leader) = self.image().topics().partition(largest).and_then(|state| state.leader)
+        else {
+            return Ok(());
+        };
+
+        // The reserve is a tenth of the capacity, so a quarter of the largest replica.
+        let reserve = bytes / 4;
+        self.nodes.note(None, || format!("each disk has room for one replica of {bytes} bytes"));
+        self.set_free_space(bytes + reserve * 8 / 5, reserve * 10)?;
+        self.set_mark(leader, Some(BrokerMark::Drain))?;
+        self.run_for(REPORT_TIME * 2)?;
+        self.set_mark(leader, None)?;
+        self.wait_until("the copies end", |this| Ok(!has_moves_with_leader(this.image())))?;
+
+        let mut target = self.image().topics().partition(largest).unwrap_or_default().replicas;
+        if let Some(&receiver) = running.iter().find(|broker| !target.contains(broker)) {
+            self.nodes.note(None, || {
+                format!("the operator moves a replica to {receiver}, which lacks the room")
+            });
+            self.set_free_space(reserve * 2, reserve * 10)?;
+            self.slow_fetch_bytes = Some((bytes / u64::from(SLOW_FETCH_COUNT)) as usize);
+
+            target[0] = receiver;
+            self.nodes.send_to_controller(reassignment_request(&[largest], &target))?;
+            self.run_for(SLOW_FETCH_PAUSE * SLOW_FETCH_COUNT)?;
+            self.slow_fetch_bytes = None;
+        }
+
+        self.set_free_space(LARGE_DISK.available_bytes, LARGE_DISK.total_bytes)?;
+        self.wait_until("a paused copy ends when there is room", |this| {
+            Ok(!has_moves_with_leader(this.image()))
+        })
+    }
+
+    fn running_brokers(&self) -> Vec<NodeId> {
+        self.brokers().into_iter().filter(|id| !self.nodes.dead_machines.contains(id)).collect()
+    }
+
+    fn set_free_space(&mut self, available_bytes: u64, total_bytes: u64) -> CheckResult {
+        for broker in self.brokers.values() {
+            broker.files.set_space(Some(DiskSpace { available_bytes, total_bytes }));
+        }
+        self.run_for(REPORT_TIME)
+    }
+
+    fn size_on_leader(&mut self, id: PartitionId) -> Option<u64> {
+        let leader = self.image().topics().partition(id)?.leader?;
+        let storage = &mut self.process(leader)?.storage;
+        let directory = R::with_replica(storage, id, |replica| replica.directory().clone())?;
+        storage.measure(&directory, &[id]).ok()??.replica_bytes.pop()
+    }
+}
+
+fn has_moves_with_leader(image: &MetadataImage) -> bool {
+    image.topics().reassigning().any(|(_, partition)| partition.leader.is_some())
+}
