@@ -4,9 +4,12 @@
 //! the `quorate` binary and the simulator run this type. You can give it your own replica placer,
 //! and your own [`manager`] with requests and replicated tables.
 //!
-//! The controller does no I/O. `RaftController` (feature `raft`) runs it on `quorate-raft`, with
-//! your own transport and storage. `quorate-engine` has `Engine` for any other log, and
-//! `SingleNode` for tests. `docs/driver.md` and `examples/composed` show a whole cluster.
+//! The controller does no I/O. **Most programs run it in the full node of the crate `quorate`,**
+//! which has the sockets, the disks and the operators' tools; `docs/controller.md` shows how.
+//!
+//! For your own transport and storage, `RaftController` (feature `raft`) runs the controller on
+//! `quorate-raft`. `quorate-engine` has `Engine` for any other log, and `SingleNode` for tests.
+//! `docs/driver.md` and `examples/composed` show a whole cluster.
 //!
 //! # Example
 //!
@@ -118,8 +121,8 @@ mod scram;
 pub mod shards;
 
 pub use balancer::{
-    BalancerEvent, BalancerState, BalancerStatus, BlockedReplicas, DiskStatus, RepairStatus,
-    WaitReason, WaitingPartitions,
+    BalancerEvent, BalancerState, BalancerStatus, BlockedReplicas, DiskStatus, RebalanceStatus,
+    RepairStatus, WaitReason, WaitingPartitions,
 };
 pub use configuration::{LogLevel, Loggers, NodeSetting, TopicConfigKeys};
 pub use context::check_broker_epoch;

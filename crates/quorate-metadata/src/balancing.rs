@@ -62,6 +62,8 @@ pub const BALANCER_CONFIG_PREFIX: &str = "quorate.balancer.";
 pub const PAUSED_CONFIG: &str = "quorate.balancer.paused";
 /// The key of [`BalancerSettings::replace_after`].
 pub const REPLACE_AFTER_CONFIG: &str = "quorate.balancer.replace.after.ms";
+/// The key of [`BalancerSettings::is_rebalancing`].
+pub const REBALANCE_CONFIG: &str = "quorate.balancer.rebalance.enable";
 /// The key of [`BalancerSettings::disk_reserve_percent`].
 pub const DISK_RESERVE_CONFIG: &str = "quorate.balancer.disk.reserve.percent";
 
@@ -196,6 +198,7 @@ pub struct BalancerSettings {
     /// applies while the repair is off. By default 10; with 0 nothing guards the disks.
     pub disk_reserve_percent: u32,
     copy_timeout: Option<Duration>,
+    is_rebalance_enabled: bool,
 }
 
 impl Default for BalancerSettings {
@@ -213,6 +216,7 @@ impl Default for BalancerSettings {
             max_receiver_copies: 2,
             disk_reserve_percent: 10,
             copy_timeout: None,
+            is_rebalance_enabled: false,
         }
     }
 }
@@ -224,6 +228,13 @@ impl BalancerSettings {
     pub fn copy_timeout(&self) -> Duration {
         let default = self.replace_after.unwrap_or_default().max(MIN_DEFAULT_COPY_TIMEOUT);
         self.copy_timeout.unwrap_or(default)
+    }
+
+    /// `rebalance.enable`: whether the controller also moves replicas to relieve full brokers, to
+    /// restore racks and to fill new brokers. That needs the [repair](Self::replace_after), so the
+    /// result is false without it. By default false.
+    pub fn is_rebalancing(&self) -> bool {
+        self.is_rebalance_enabled && self.replace_after.is_some()
     }
 
     /// The bytes of a directory that no copy may take.
@@ -258,11 +269,13 @@ impl BalancerSettings {
             }
             "receiver.copies.max" => self.max_receiver_copies = count()?,
             "copy.timeout.ms" => self.copy_timeout = repair_time()?,
+            "rebalance.enable" => self.is_rebalance_enabled = parse_boolean(value)?,
             "disk.reserve.percent" => self.disk_reserve_percent = parse_number(value, 0..=50)?,
             _ => {
                 return Err("the balancer has only the settings paused, interval.ms, fill.delay.ms, moves.max, \
                             worker.moves.max, leader.moves.max, leader.return.enable, leader.return.delay.ms, \
-                            replace.after.ms, receiver.copies.max, copy.timeout.ms and disk.reserve.percent"
+                            replace.after.ms, receiver.copies.max, copy.timeout.ms, disk.reserve.percent and \
+                            rebalance.enable"
                     .to_owned());
             }
         }

@@ -477,3 +477,22 @@ fn a_drain_without_a_receiver_is_a_problem_and_no_demotion_ends_it() {
     cluster.wait_for_counts([(2, 2), (3, 0), (4, 2)]);
     assert!(wait_until(|| cluster.run("health").0 == 0));
 }
+
+#[test]
+fn health_names_an_empty_broker_and_a_continuous_run_leaves_the_rebalancing_to_the_controller() {
+    let mut cluster = EmbeddedBrokers::start(Plugins::default(), &[2]);
+    cluster.succeed("topics create orders -p 4 -r 1");
+    cluster.start_broker(3);
+    let text = cluster.succeed("health");
+    let note = "Broker(s) 3 have no replicas. To fill them, run `quorate rebalance`, or set quorate.balancer.rebalance.enable";
+    assert!(text.contains(note), "{text}");
+
+    cluster.succeed("configs --cluster --set quorate.balancer.replace.after.ms=3600000");
+    cluster.succeed("configs --cluster --set quorate.balancer.rebalance.enable=true");
+    let _run = cluster.start_continuous("--controllers");
+    cluster.wait_for_output("waiting for the controller");
+
+    let text = cluster.succeed("health");
+    assert!(text.contains("cannot protect the disks of broker(s) 2, 3"), "{text}");
+    assert_eq!(cluster.image().drain_progress(NodeId(3)).replicas, 0);
+}

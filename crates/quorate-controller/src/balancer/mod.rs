@@ -49,8 +49,8 @@ use self::planner::Planner;
 use self::recent_moves::RecentMoves;
 use self::repair::RepairState;
 pub use self::status::{
-    BalancerEvent, BalancerStatus, BlockedReplicas, DiskStatus, RepairStatus, WaitReason,
-    WaitingPartitions,
+    BalancerEvent, BalancerStatus, BlockedReplicas, DiskStatus, RebalanceStatus, RepairStatus,
+    WaitReason, WaitingPartitions,
 };
 use self::steady_loads::SteadyLoads;
 use crate::quorum_controller::Proposal;

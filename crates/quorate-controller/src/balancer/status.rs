@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_metadata::balancing::{BalancerSettings, DISK_RESERVE_CONFIG};
 use quorate_metadata::{MetadataImage, PartitionId};
-use quorate_placement::balancer::Move;
+use quorate_placement::balancer::{Move, MoveReason};
 use quorate_types::{DiskSpace, NodeId};
 
 use crate::heartbeat::ReportedDisk;
@@ -101,6 +101,45 @@ pub struct RepairStatus {
     pub blocked: BTreeMap<NodeId, BlockedReplicas>,
     /// Why the repair has no current plan, for example because the placer hangs.
     pub failure: Option<String>,
+    /// The moves of replicas that need no repair.
+    pub rebalancing: RebalanceStatus,
+}
+
+/// What the controller moves because it [rebalances](BalancerSettings::is_rebalancing).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RebalanceStatus {
+    /// The moves in progress that this active controller has begun, by their reason.
+    pub moves: BTreeMap<MoveReason, usize>,
+    /// The number of copies that have not grown for the repair's timeout, and that no timeout ends.
+    /// They include the moves of operators and of earlier controllers.
+    pub stalled_count: usize,
+    /// The first few of them, each with the name of its partition and its receiver.
+    pub stalled_examples: Vec<(String, NodeId)>,
+}
+
+impl RebalanceStatus {
+    fn describe(&self, shows_names: bool) -> Vec<String> {
+        let mut notes = Vec::new();
+        for (reason, count) in &self.moves {
+            let aim = match reason {
+                MoveReason::FullDisk => "relieve a full broker",
+                MoveReason::Rule => "restore racks or the placer's rules",
+                _ => "balance the brokers",
+            };
+            notes.push(format!("{count} replica(s) are moving to {aim}."));
+        }
+
+        if let Some((name, receiver)) = self.stalled_examples.first() {
+            let name = if shows_names { name } else { "one" };
+            notes.push(format!(
+                "{} move(s) have not grown for the repair's timeout, such as {name} to broker {receiver}. If \
+                 that broker does not work, `quorate brokers drain {receiver}` ends its moves.",
+                self.stalled_count
+            ));
+        }
+        notes
+    }
 }
 
 /// Why the repair of a partition waits.
@@ -221,6 +260,7 @@ impl RepairStatus {
         }
 
         notes.extend(self.describe_waits(false, shows_names));
+        notes.extend(self.rebalancing.describe(shows_names));
         notes
     }
 
@@ -349,7 +389,10 @@ impl BalancerEvent {
     }
 }
 
-fn name_copies(image: &MetadataImage, copies: &[(PartitionId, NodeId)]) -> Vec<(String, NodeId)> {
+pub(super) fn name_copies(
+    image: &MetadataImage,
+    copies: &[(PartitionId, NodeId)],
+) -> Vec<(String, NodeId)> {
     let named = |(id, receiver): &(PartitionId, NodeId)| {
         Some((format!("{}-{}", image.topics().by_id(id.topic)?.name(), id.index), *receiver))
     };

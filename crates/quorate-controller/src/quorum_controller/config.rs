@@ -82,6 +82,15 @@ pub struct ControllerConfig {
     /// setting the key to 0, and a later change of this field has no effect until the key is
     /// deleted.
     pub replace_after: Option<Duration>,
+    /// Whether the controller also moves replicas to fill new brokers, to restore racks and to
+    /// relieve full brokers. This needs the [repair](Self::replace_after), and brokers that measure
+    /// their disks. By default false.
+    ///
+    /// **It undoes manual assignments, chosen leaders, and placements that the placer's
+    /// `check_rules` does not express.** The active controller stores it as
+    /// `quorate.balancer.rebalance.enable` whenever that key is absent, and only the stored value
+    /// counts.
+    pub rebalance: bool,
     /// `controller.quota.window.num` × `controller.quota.window.size.seconds`: the time for which
     /// an unused `controller_mutation_rate` accumulates.
     pub mutation_quota_window: Duration,
@@ -130,6 +139,7 @@ impl ControllerConfig {
             unclean_election_interval: Duration::from_secs(300),
             unclean_recovery_timeout: DEFAULT_RECOVERY_TIMEOUT,
             replace_after: None,
+            rebalance: false,
             mutation_quota_window: Duration::from_secs(11),
             authorizer: None,
             delegation_tokens: None,

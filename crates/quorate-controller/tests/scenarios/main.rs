@@ -33,6 +33,7 @@ mod plugins;
 mod properties;
 mod quotas_and_scram;
 mod reassignment;
+mod rebalancing;
 mod recorded_logs;
 mod repair;
 mod repair_disks;

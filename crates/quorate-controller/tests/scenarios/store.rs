@@ -412,6 +412,20 @@ impl Store {
         self.nodes.keys().map(|id| self.count(*id)).collect()
     }
 
+    /// Runs until no copy has begun for two minutes, and none is in progress.
+    #[track_caller]
+    pub fn run_until_at_rest(&mut self) {
+        for _ in 0..30 {
+            let before = self.copy_count;
+            self.run(120);
+            if self.copy_count == before && self.cluster.image().topics().reassigning().count() == 0
+            {
+                return;
+            }
+        }
+        panic!("the moves do not end: {:?}", self.counts());
+    }
+
     /// The number of partitions that have two replicas in one rack.
     pub fn partitions_sharing_racks(&self) -> usize {
         let shares_rack = |partition: &Partition| {

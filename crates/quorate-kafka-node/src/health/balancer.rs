@@ -3,7 +3,7 @@
 use quorate_controller::{BalancerStatus, DiskStatus, RepairStatus};
 use quorate_metadata::MetadataImage;
 use quorate_metadata::balancing::{
-    BrokerMark, DISK_RESERVE_CONFIG, PAUSED_CONFIG, REPLACE_AFTER_CONFIG,
+    BrokerMark, DISK_RESERVE_CONFIG, PAUSED_CONFIG, REBALANCE_CONFIG, REPLACE_AFTER_CONFIG,
 };
 use quorate_types::NodeId;
 
@@ -97,6 +97,7 @@ pub fn balancer_notes(
     let repair = status.map(|status| &status.repair);
     let down = image.topics().replica_holders().filter_map(|id| down_note(image, repair, id));
     notes.extend(down.take(MAX_EXAMPLES));
+    notes.extend(empty_brokers_note(image));
 
     let Some(status) = status else {
         return notes;
@@ -119,20 +120,51 @@ pub fn balancer_notes(
 
 fn silent_brokers_note(image: &MetadataImage, status: &BalancerStatus) -> Option<String> {
     image.balancer_settings().replace_after?;
-    let running = image.brokers().filter(|broker| broker.is_active() && broker.worker.is_none());
-    let mut silent = running.map(|broker| broker.id).filter(|id| !status.disks.contains_key(id));
+    let silent = name_brokers(running_brokers(image).filter(|id| !status.disks.contains_key(id)))?;
+    Some(format!(
+        "The repair cannot protect the disks of broker(s) {silent}, which report no free space."
+    ))
+}
 
-    let named: Vec<String> = silent.by_ref().take(MAX_EXAMPLES).map(|id| id.to_string()).collect();
-    let others = match silent.count() {
+/// Says what fills the brokers that have no replicas, although other brokers could give them some.
+fn empty_brokers_note(image: &MetadataImage) -> Option<String> {
+    let count = |id| image.topics().broker_counts(id).replicas;
+    running_brokers(image).find(|id| count(*id) > 1)?;
+
+    let may_receive = |id| {
+        image.broker_mark(id).is_none()
+            && image.broker(id).is_some_and(|broker| broker.is_placeable())
+    };
+    let empty =
+        name_brokers(running_brokers(image).filter(|id| count(*id) == 0 && may_receive(*id)))?;
+
+    let settings = image.balancer_settings();
+    let remedy = match settings.replace_after {
+        Some(delay) if settings.is_rebalancing() => format!(
+            "The controller fills a broker that reports its disk and has run for {}, as far as the placer allows",
+            format_duration(delay)
+        ),
+        Some(_) => format!("To fill them, run `quorate rebalance`, or set {REBALANCE_CONFIG}"),
+        None => format!(
+            "To fill them, run `quorate rebalance`, or set {REBALANCE_CONFIG} and {REPLACE_AFTER_CONFIG}"
+        ),
+    };
+    Some(format!("Broker(s) {empty} have no replicas. {remedy}."))
+}
+
+fn running_brokers(image: &MetadataImage) -> impl Iterator<Item = NodeId> {
+    let running = image.brokers().filter(|broker| broker.is_active() && broker.worker.is_none());
+    running.map(|broker| broker.id)
+}
+
+/// The first ids and the number of the others, or `None` if there is no id.
+fn name_brokers(mut ids: impl Iterator<Item = NodeId>) -> Option<String> {
+    let named: Vec<String> = ids.by_ref().take(MAX_EXAMPLES).map(|id| id.to_string()).collect();
+    let others = match ids.count() {
         0 => String::new(),
         count => format!(" and {count} more"),
     };
-    (!named.is_empty()).then(|| {
-        format!(
-            "The repair cannot protect the disks of broker(s) {}{others}, which report no free space.",
-            named.join(", ")
-        )
-    })
+    (!named.is_empty()).then(|| named.join(", ") + &others)
 }
 
 /// What will happen to the replicas of a broker that is down. A drain has its own note.

@@ -85,15 +85,18 @@ pub struct Move {
 pub enum MoveReason {
     /// The leader is draining or demoted.
     Drain,
-    /// The owner violates a rule of the placer.
+    /// The owner violates a rule of the placer. For a replica, the partition may instead gain a
+    /// failure domain or a rack.
     Rule,
-    /// The new owner has less load.
+    /// The new owner has less load, or the new broker has fewer replicas for its weight.
     Load,
     /// The preferred leader is in sync again.
     PreferredLeader,
     /// The controller replaces a replica on a dead or draining broker, or a copy that has stalled.
     /// A balancer cannot make such a move.
     Repair,
+    /// The controller moves a replica off a full broker. A balancer cannot make such a move.
+    FullDisk,
 }
 
 impl MoveReason {
@@ -105,6 +108,7 @@ impl MoveReason {
             MoveReason::Load => "load",
             MoveReason::PreferredLeader => "preferred_leader",
             MoveReason::Repair => "repair",
+            MoveReason::FullDisk => "full_disk",
         }
     }
 }

@@ -157,7 +157,8 @@ impl<'a> ContinuousRun<'a> {
         match &decision {
             Decision::Paused => self.report("paused; `quorate brokers resume` continues"),
             Decision::WaitForController => self.report(
-                "waiting for the controller, which moves the replicas of down and draining brokers",
+                "waiting for the controller, which moves the replicas of down and draining brokers, or all \
+                 replicas if quorate.balancer.rebalance.enable is set",
             ),
             Decision::TooManyDown(down) => self.report(&format!(
                 "brokers {} are down, which is more than --max-down-brokers {}, so none is replaced. Check the \
@@ -203,7 +204,7 @@ impl<'a> ContinuousRun<'a> {
         let holders = cluster.partitions.iter().flat_map(Partition::current_replicas);
         let observed = Observation {
             is_paused: cluster.is_paused(),
-            is_controller_repairing: cluster.is_controller_repairing(),
+            is_controller_moving: cluster.is_controller_moving(),
             down: holders.filter(|id| !cluster.brokers.contains_key(id)).collect(),
             draining: cluster.draining_brokers(),
         };

@@ -7,7 +7,7 @@
 //! | Condition | Decision | Reason |
 //! |---|---|---|
 //! | the balancer is paused | `Paused` | |
-//! | the controller's repair is on, and a down or draining broker has replicas of partitions with a leader | `WaitForController` | two planners would undo each other's moves |
+//! | the controller rebalances, or its repair is on and a down or draining broker has replicas of partitions with a leader | `WaitForController` | two planners would undo each other's moves |
 //! | more brokers are down than the limit | `TooManyDown` | that is a network fault, and copying would make it worse |
 //! | a broker is down, but not dead | `WaitForRestart` | a restart must move no replica |
 //! | else | `Balance`, without the dead brokers and the draining ones | |
@@ -48,8 +48,9 @@ pub struct DeciderConfig {
 #[derive(Debug, Clone, Default)]
 pub struct Observation {
     pub is_paused: bool,
-    /// Whether the controller moves the replicas of a broker that is down or draining.
-    pub is_controller_repairing: bool,
+    /// Whether the controller rebalances, or moves the replicas of a broker that is down or
+    /// draining.
+    pub is_controller_moving: bool,
     /// The brokers that have replicas and do not run.
     pub down: BTreeSet<i32>,
     /// The brokers that are marked for a drain.
@@ -94,7 +95,7 @@ impl Decider {
 
     /// Handles an observation.
     pub fn decide(&mut self, now: MonoTime, observed: Observation) -> Decision {
-        let Observation { is_paused, is_controller_repairing, down, draining } = observed;
+        let Observation { is_paused, is_controller_moving, down, draining } = observed;
         self.ejected_until.retain(|_, until| now < *until);
 
         let has_too_many = down.len() > self.config.down_brokers_max;
@@ -110,7 +111,7 @@ impl Decider {
 
         let decision = if is_paused {
             Decision::Paused
-        } else if is_controller_repairing {
+        } else if is_controller_moving {
             Decision::WaitForController
         } else if has_too_many {
             Decision::TooManyDown(down)
@@ -263,7 +264,7 @@ mod tests {
 
     #[test]
     fn nothing_is_planned_while_the_controller_repairs() {
-        let repairing = Observation { is_controller_repairing: true, ..down([7]) };
+        let repairing = Observation { is_controller_moving: true, ..down([7]) };
         let rows = [
             (0, repairing.clone(), Decision::WaitForController),
             (600, repairing, Decision::WaitForController),

@@ -155,14 +155,20 @@ impl ClusterLayout {
         self.image.as_ref().is_some_and(|image| image.balancer_settings().is_paused)
     }
 
-    /// Whether the controller's repair is on, and a broker that is down or draining has replicas
-    /// that the repair can move. A partition without a leader may stay where it is for ever.
-    pub fn is_controller_repairing(&self) -> bool {
+    /// Whether the controller rebalances, or its repair is on and a broker that is down or draining
+    /// has replicas that the repair can move. A partition without a leader may stay where it is for
+    /// ever.
+    pub fn is_controller_moving(&self) -> bool {
+        let Some(settings) = self.image.as_ref().map(MetadataImage::balancer_settings) else {
+            return false;
+        };
+
         let is_leaving =
             |id| !self.brokers.contains_key(&id) || self.mark(id) == Some(BrokerMark::Drain);
         let with_leader = self.partitions.iter().filter(|partition| partition.leader >= 0);
-        self.image.as_ref().is_some_and(|image| image.balancer_settings().replace_after.is_some())
-            && with_leader.flat_map(Partition::current_replicas).any(is_leaving)
+        let has_repair = settings.replace_after.is_some()
+            && with_leader.flat_map(Partition::current_replicas).any(is_leaving);
+        has_repair || settings.is_rebalancing()
     }
 
     /// The mark of a broker. A marked broker gets no replicas, and is not elected.

@@ -18,11 +18,15 @@
 //! 6. **A copy takes one of its receiver's slots, and a small copy only a fraction.** A copy that
 //!    has no leader or has ever stalled takes nothing. It may never end, and must not hold up other
 //!    partitions.
+//!
+//! While the controller [rebalances](super::rebalance), the copies of all other reassignments are
+//! watched too. They have no timeout, but one that would have stalled is shown to the operator.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_metadata::{Partition, PartitionId};
+use quorate_placement::balancer::MoveReason;
 use quorate_types::{MonoTime, NodeId};
 
 use super::plan::RepairInput;
@@ -41,6 +45,10 @@ const LAST_REPLICA_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Default)]
 pub(super) struct Copies {
     pub reassignments: BTreeMap<PartitionId, CoveredReassignment>,
+    /// The copies of the reassignments that are not covered.
+    pub watched: BTreeMap<(PartitionId, NodeId), CopyProgress>,
+    /// Why this controller has begun each reassignment that is not a repair.
+    pub reasons: BTreeMap<PartitionId, MoveReason>,
     /// The stalls of each broker since its last finished copy.
     pub stall_counts: BTreeMap<NodeId, u32>,
     /// The parts of slots that each broker's copies take.
@@ -106,6 +114,10 @@ impl CopyProgress {
         self.started_at
     }
 
+    pub(super) fn is_stalled(&self) -> bool {
+        self.is_stalled
+    }
+
     pub(super) fn largest_bytes(&self) -> u64 {
         self.largest_bytes
     }
@@ -119,6 +131,10 @@ pub(super) fn slot_parts(bytes: Option<u64>) -> usize {
 }
 
 impl Copies {
+    pub(super) fn is_empty(&self) -> bool {
+        self.reassignments.is_empty() && self.watched.is_empty() && self.reasons.is_empty()
+    }
+
     pub(super) fn get(&self, id: PartitionId, broker: NodeId) -> Option<&CopyProgress> {
         self.reassignments.get(&id)?.copies.get(&broker)
     }
@@ -165,13 +181,45 @@ impl Copies {
 
         for (id, partition) in image.topics().reassigning() {
             let earlier = self.reassignments.get(&id).filter(|_| !input.ended.contains(&id));
-            let has_leaving =
-                partition.replicas.iter().any(|node| input.is_leaving(&partition, *node));
-            if (earlier.is_some() || has_leaving) && !is_single_owner(image, id.topic) {
+            let is_covered = earlier.is_some()
+                || partition.replicas.iter().any(|node| input.is_leaving(&partition, *node))
+                || partition
+                    .adding
+                    .iter()
+                    .chain(&partition.removing)
+                    .any(|node| input.is_relieved(*node));
+
+            if is_single_owner(image, id.topic) {
+                continue;
+            } else if is_covered {
                 next.follow(input, id, &partition, earlier);
+            } else if input.settings.is_rebalancing() {
+                next.watch(input, id, &partition, self);
             }
+            next.reasons.extend(self.reasons.get(&id).map(|reason| (id, *reason)));
         }
         next
+    }
+
+    fn watch(
+        &mut self,
+        input: &RepairInput,
+        id: PartitionId,
+        partition: &Partition,
+        earlier: &Copies,
+    ) {
+        for broker in awaited_replicas(partition) {
+            let known = earlier.watched.get(&(id, broker)).copied();
+            let mut copy = known.unwrap_or(CopyProgress::new(input.now));
+            let bytes = input.disks.copied_bytes(id, broker);
+            copy.update(
+                input.now,
+                bytes,
+                partition.leader.is_some(),
+                input.settings.copy_timeout(),
+            );
+            self.watched.insert((id, broker), copy);
+        }
     }
 
     /// Adds a covered reassignment, which continues the `earlier` state.
@@ -189,16 +237,15 @@ impl Copies {
         let mut copies = BTreeMap::new();
         for broker in awaited_replicas(partition) {
             // Rules 3 and 4.
-            let disk = input.disks.measurement(broker);
             let mut timeout = input.settings.copy_timeout();
-            if has_last_replica && disk.is_some() {
+            if has_last_replica && input.disks.measurement(broker).is_some() {
                 timeout = timeout.min(LAST_REPLICA_TIMEOUT);
             }
             let timeout = timeout.saturating_mul(2u32.saturating_pow(doublings));
 
             let known = earlier.and_then(|earlier| earlier.copies.get(&broker)).copied();
             let mut copy = known.unwrap_or(CopyProgress::new(input.now));
-            let bytes = disk.and_then(|disk| disk.copies.get(&id)).map_or(0, |copy| copy.bytes);
+            let bytes = input.disks.copied_bytes(id, broker);
             if copy.update(input.now, bytes, has_leader, timeout) {
                 self.new_stalls.push((id, broker));
                 *self.stall_counts.entry(broker).or_default() += 1;

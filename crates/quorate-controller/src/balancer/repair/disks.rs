@@ -6,6 +6,9 @@
 //! - the rest of each copy that is in progress, whoever began it;
 //! - the rest of each copy that has ended since the measurement.
 //!
+//! Likewise, a full broker counts as relieved of the replicas that are leaving it, or that have
+//! left since the measurement.
+//!
 //! A controller sees the ends of copies only while it is active and the repair is on. It therefore
 //! waits for a measurement from that time.
 
@@ -14,6 +17,7 @@ use std::time::Duration;
 
 use quorate_metadata::{MetadataImage, NodeList, PartitionId};
 use quorate_protocol::extensions::DiskReport;
+use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{MonoTime, NodeId, Offset, TopicId};
 
 use crate::heartbeat::{ReportedDisk, ReportedDisks};
@@ -27,16 +31,22 @@ const TAKE_BACK_MEMORY: Duration = Duration::from_secs(3600);
 pub(super) struct RecentChanges {
     /// The first record that this value has seen, and when.
     since: Option<(Offset, MonoTime)>,
-    /// The replicas that each reassignment is adding.
-    adding: BTreeMap<PartitionId, NodeList>,
-    arrivals: Vec<Arrival>,
+    adding: MovingReplicas,
+    removing: MovingReplicas,
     /// The size of each copy that was taken back, and when that happened.
     taken_back: BTreeMap<PartitionId, (u64, MonoTime)>,
 }
 
-/// The end of a copy.
+/// The replicas that reassignments add, or those that they remove.
+#[derive(Debug, Clone, Default)]
+struct MovingReplicas {
+    in_progress: BTreeMap<PartitionId, NodeList>,
+    /// Those whose move has ended since the measurement of their broker.
+    ended: Vec<EndedMove>,
+}
+
 #[derive(Debug, Clone, Copy)]
-struct Arrival {
+struct EndedMove {
     id: PartitionId,
     broker: NodeId,
     offset: Offset,
@@ -61,6 +71,55 @@ pub(super) struct Disks {
     now: MonoTime,
 }
 
+impl MovingReplicas {
+    /// Handles a record at `offset` that sets the moving replicas of a partition.
+    fn set(&mut self, id: PartitionId, brokers: NodeList, offset: Offset, time: MonoTime) {
+        let earlier = self.in_progress.remove(&id).unwrap_or_default();
+        let ended = earlier.into_iter().filter(|broker| !brokers.contains(broker));
+        self.ended.extend(ended.map(|broker| EndedMove { id, broker, offset, time }));
+        if !brokers.is_empty() {
+            self.in_progress.insert(id, brokers);
+        }
+    }
+
+    fn forget_measured(&mut self, reported: &ReportedDisks, now: MonoTime) {
+        self.ended.retain(|ended| {
+            let disk = reported.get(ended.broker, now);
+            let is_measured = disk.is_some_and(|disk| disk.metadata_end > ended.offset);
+            !is_measured && now.since(ended.time) <= DiskReport::MAX_AGE
+        });
+    }
+
+    fn forget_topic(&mut self, topic: TopicId) {
+        let partitions = PartitionId::new(topic, 0)..=PartitionId::new(topic, i32::MAX);
+        while let Some((&id, _)) = self.in_progress.range(partitions.clone()).next() {
+            self.in_progress.remove(&id);
+        }
+    }
+
+    /// Sums `bytes` for each broker, over the moves in progress and the ended moves that
+    /// `has_happened` accepts. A move may also have been given up.
+    fn sum(
+        &self,
+        has_happened: impl Fn(PartitionId, NodeId) -> bool,
+        bytes: impl Fn(PartitionId, NodeId) -> u64,
+    ) -> BTreeMap<NodeId, u64> {
+        let in_progress = self.in_progress.iter();
+        let in_progress =
+            in_progress.flat_map(|(id, brokers)| brokers.iter().map(|broker| (*id, *broker)));
+        let ended = self.ended.iter().map(|ended| (ended.id, ended.broker));
+
+        let mut sums = BTreeMap::<NodeId, u64>::new();
+        for (id, broker) in
+            in_progress.chain(ended.filter(|(id, broker)| has_happened(*id, *broker)))
+        {
+            let sum = sums.entry(broker).or_default();
+            *sum = sum.saturating_add(bytes(id, broker));
+        }
+        sums
+    }
+}
+
 impl RecentChanges {
     /// Begins to follow the reassignments of `image`, whose next record will have `offset`. Later
     /// calls only forget what no plan needs any more.
@@ -73,43 +132,38 @@ impl RecentChanges {
     ) {
         if self.since.is_none() {
             self.since = Some((offset, now));
-            let reassigning = image.topics().reassigning();
-            self.adding = reassigning.map(|(id, partition)| (id, partition.adding)).collect();
+            for (id, partition) in image.topics().reassigning() {
+                self.adding.set(id, partition.adding, offset, now);
+                self.removing.set(id, partition.removing, offset, now);
+            }
         }
 
-        self.arrivals.retain(|arrival| {
-            let disk = reported.get(arrival.broker, now);
-            let is_measured = disk.is_some_and(|disk| disk.metadata_end > arrival.offset);
-            !is_measured && now.since(arrival.time) <= DiskReport::MAX_AGE
-        });
+        self.adding.forget_measured(reported, now);
+        self.removing.forget_measured(reported, now);
         self.taken_back.retain(|_, (_, time)| now.since(*time) < TAKE_BACK_MEMORY);
     }
 
-    /// Handles a record at `offset` that sets the replicas which are being added to a partition.
-    pub(super) fn on_adding_changed(
+    pub(super) fn on_partition_changed(
         &mut self,
         id: PartitionId,
-        adding: NodeList,
+        change: &PartitionChangeRecord,
         offset: Offset,
-        time: MonoTime,
+        now: MonoTime,
     ) {
-        if self.since.is_none() {
-            return;
-        }
-
-        let earlier = self.adding.remove(&id).unwrap_or_default();
-        let ended = earlier.into_iter().filter(|broker| !adding.contains(broker));
-        self.arrivals.extend(ended.map(|broker| Arrival { id, broker, offset, time }));
-        if !adding.is_empty() {
-            self.adding.insert(id, adding);
+        let fields = [
+            (&mut self.adding, &change.adding_replicas),
+            (&mut self.removing, &change.removing_replicas),
+        ];
+        for (moving, field) in fields {
+            if let Some(brokers) = field.as_ref().filter(|_| self.since.is_some()) {
+                moving.set(id, brokers.iter().copied().map(NodeId).collect(), offset, now);
+            }
         }
     }
 
     pub(super) fn on_topic_removed(&mut self, topic: TopicId) {
-        let partitions = PartitionId::new(topic, 0)..=PartitionId::new(topic, i32::MAX);
-        while let Some((&id, _)) = self.adding.range(partitions.clone()).next() {
-            self.adding.remove(&id);
-        }
+        self.adding.forget_topic(topic);
+        self.removing.forget_topic(topic);
     }
 
     pub(super) fn on_taken_back(&mut self, id: PartitionId, bytes: u64, now: MonoTime) {
@@ -144,6 +198,12 @@ impl Disks {
         self.reported.size(id)
     }
 
+    /// The size of a copy at the measurement of its receiver, or 0 if that is not known.
+    pub(super) fn copied_bytes(&self, id: PartitionId, receiver: NodeId) -> u64 {
+        let copy = self.measurement(receiver).and_then(|disk| disk.copies.get(&id));
+        copy.map_or(0, |copy| copy.bytes)
+    }
+
     /// The room that a new replica of the partition needs at least.
     pub(super) fn needed_bytes(&self, id: PartitionId) -> u64 {
         let taken_back = self.recent.taken_back.get(&id).map(|(bytes, _)| *bytes);
@@ -152,23 +212,18 @@ impl Disks {
 
     /// For each broker, the bytes that its copies have added since its measurement, or will add.
     pub(super) fn unmeasured_bytes(&self, image: &MetadataImage) -> BTreeMap<NodeId, u64> {
-        let adding = self.recent.adding.iter();
-        let in_progress =
-            adding.flat_map(|(id, brokers)| brokers.iter().map(|broker| (*id, *broker)));
-
-        // A copy that was given up takes no space.
-        let arrived = self.recent.arrivals.iter().map(|arrival| (arrival.id, arrival.broker));
-        let arrived = arrived.filter(|(id, broker)| {
-            image.topics().partition(*id).is_some_and(|partition| partition.has_replica(*broker))
-        });
-
-        let mut bytes = BTreeMap::<NodeId, u64>::new();
-        for (id, broker) in in_progress.chain(arrived) {
-            let copy = self.measurement(broker).and_then(|disk| disk.copies.get(&id));
-            let rest = self.needed_bytes(id).saturating_sub(copy.map_or(0, |copy| copy.bytes));
-            let sum = bytes.entry(broker).or_default();
-            *sum = sum.saturating_add(rest);
-        }
-        bytes
+        let rest = |id, broker| self.needed_bytes(id).saturating_sub(self.copied_bytes(id, broker));
+        self.recent.adding.sum(|id, broker| has_replica(image, id, broker), rest)
     }
+
+    /// For each broker, the bytes that it has removed since its measurement, or will remove.
+    pub(super) fn leaving_bytes(&self, image: &MetadataImage) -> BTreeMap<NodeId, u64> {
+        self.recent
+            .removing
+            .sum(|id, broker| !has_replica(image, id, broker), |id, _| self.needed_bytes(id))
+    }
+}
+
+fn has_replica(image: &MetadataImage, id: PartitionId, broker: NodeId) -> bool {
+    image.topics().partition(id).is_some_and(|partition| partition.has_replica(broker))
 }

@@ -30,6 +30,8 @@ use crate::shards::is_single_owner;
 #[derive(Debug, Default)]
 pub(super) struct DownClocks {
     clocks: BTreeMap<NodeId, BrokerClocks>,
+    /// Since when this controller has seen each running broker unfenced.
+    running_since: BTreeMap<NodeId, MonoTime>,
     last_update: MonoTime,
 }
 
@@ -49,6 +51,8 @@ pub(super) struct DownBrokers {
     pub leaving: BTreeSet<NodeId>,
     /// The running brokers that have had replicas out of sync for the delay.
     pub lagging: BTreeSet<NodeId>,
+    /// The brokers that have run for the delay.
+    pub settled: BTreeSet<NodeId>,
     /// The brokers that make up an outage, if there is one.
     pub outage: Vec<NodeId>,
     /// The other brokers that are down and have replicas, with the time until each is dead.
@@ -79,6 +83,7 @@ impl DownBrokers {
 
 impl DownClocks {
     pub(super) fn on_unfenced(&mut self, id: NodeId) {
+        self.running_since.remove(&id);
         self.clocks.entry(id).and_modify(|clocks| clocks.out_of_sync = Duration::ZERO);
     }
 
@@ -141,6 +146,13 @@ impl DownClocks {
             }
             self.clocks.insert(id, clocks);
         }
+
+        let running =
+            image.brokers().filter(|broker| broker.is_active() && broker.worker.is_none());
+        let since = |id| self.running_since.get(&id).copied().unwrap_or(now);
+        self.running_since = running.map(|broker| (broker.id, since(broker.id))).collect();
+        let settled = self.running_since.iter().filter(|(_, since)| now.since(**since) >= delay);
+        brokers.settled = settled.map(|(id, _)| *id).collect();
 
         let is_leaving = |id: &NodeId| brokers.dead.contains(id) || is_draining(*id);
         brokers.leaving = holders.iter().copied().filter(is_leaving).collect();

@@ -9,16 +9,18 @@
 //!    are *leaving*, and so are those that have been offline for long.
 //! 2. Hand a [plan] to the driver, which runs it on another thread. The plan follows the
 //!    [copies] in progress, and chooses the [receivers] of the next replicas by their [disks].
+//!    It may also [rebalance] the replicas that need no repair.
 //! 3. Make the planned changes that are still right, as ordinary reassignments.
 //!
 //! # Rules
 //!
 //! - **A partition replaces one replica at a time, and only while it has a leader.** The old
 //!   replica goes when the new one is in sync, so a repair never shrinks the ISR.
-//! - **A reassignment does not wait for ever.** Once a partition has a leaving replica, its
-//!   reassignment is *covered* until it ends, whoever began it: a replica that it waits for is
-//!   replaced if that replica is leaving, or if its copy has stalled. If it waits for no replica,
-//!   it is completed. Other reassignments are left alone.
+//! - **A reassignment does not wait for ever.** Once a partition has a leaving replica, or the
+//!   rebalancing finds that it moves to or from a full broker, its reassignment is *covered* until
+//!   it ends, whoever began it: a replica that it waits for is replaced if that replica is leaving,
+//!   or if its copy has stalled. If it waits for no replica, it is completed. Other reassignments
+//!   are left alone.
 //! - **A covered copy on a full disk is taken back at once,** even during a pause or without
 //!   another receiver. The broker has paused the copy, but writes to its other replicas go on, and
 //!   need the space.
@@ -30,15 +32,20 @@ mod copies;
 mod disks;
 mod down_brokers;
 mod plan;
+mod rebalance;
 mod receivers;
+mod sample;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_engine::EarlyReturn;
-use quorate_metadata::balancing::{BalancerSettings, DEAD_CONFIG, REPLACE_AFTER_CONFIG};
+use quorate_metadata::balancing::{
+    BalancerSettings, DEAD_CONFIG, REBALANCE_CONFIG, REPLACE_AFTER_CONFIG,
+};
 use quorate_metadata::{ConfigResource, MetadataImage, NodeList, Partition, PartitionId};
+use quorate_placement::TopicDescriber;
 use quorate_placement::balancer::{Move, MoveReason};
 use quorate_protocol::records::MetadataRecord;
 use quorate_types::{MonoTime, NodeId, Offset, TopicId};
@@ -50,6 +57,7 @@ use self::plan::{Action, PlannedChange, RepairInput, RepairPlan};
 use self::receivers::{best_target, max_violations, may_receive};
 use super::plan::has_same_layout;
 use super::planner::Planner;
+use super::status::name_copies;
 use super::{BUSY_INTERVAL, IDLE_INTERVAL, POLL_INTERVAL};
 use crate::cluster::push_config;
 use crate::partitions::active_brokers::ActiveBrokers;
@@ -57,7 +65,9 @@ use crate::partitions::placement_rules::Rules;
 use crate::partitions::topic_to_place::TopicToPlace;
 use crate::quorum_controller::Proposal;
 use crate::records::config_record;
-use crate::{BalancerEvent, BalancerState, ControllerContext, QuorumController, WaitReason};
+use crate::{
+    BalancerEvent, BalancerState, ControllerContext, QuorumController, RebalanceStatus, WaitReason,
+};
 
 /// A plan that is unlikely to find work waits this many times as long as the last plan took.
 const IDLE_PLAN_FACTOR: u32 = 20;
@@ -73,6 +83,7 @@ pub(super) struct RepairState {
     recent: RecentChanges,
     /// The number of replicas in offline directories that the last plan has found.
     offline_replicas: usize,
+    sample_position: u64,
     planner: Planner<RepairPlan>,
 }
 
@@ -96,10 +107,7 @@ impl RepairState {
                 {
                     self.ended.insert(id);
                 }
-                if let Some(adding) = &change.adding_replicas {
-                    let adding = adding.iter().copied().map(NodeId).collect();
-                    self.recent.on_adding_changed(id, adding, offset, now);
-                }
+                self.recent.on_partition_changed(id, change, offset, now);
             }
             MetadataRecord::RemoveTopic(record) => {
                 self.recent.on_topic_removed(TopicId(record.topic_id))
@@ -120,9 +128,7 @@ impl RepairState {
     }
 
     fn has_work(&self) -> bool {
-        !self.brokers.leaving.is_empty()
-            || !self.copies.reassignments.is_empty()
-            || self.offline_replicas > 0
+        !self.brokers.leaving.is_empty() || !self.copies.is_empty() || self.offline_replicas > 0
     }
 
     /// Whether a plan could find more than the last one.
@@ -150,12 +156,17 @@ pub(super) fn run_task(
     proposal: &mut Proposal<'_>,
     settings: &BalancerSettings,
 ) -> Result<(), EarlyReturn> {
-    // Only the stored delay counts, so that all controllers and tools agree on it.
-    if let Some(delay) = controller.config().replace_after.filter(|delay| !delay.is_zero())
-        && proposal.state().configs().cluster_config(REPLACE_AFTER_CONFIG).is_none()
-    {
-        let (cluster, value) = (ConfigResource::cluster(), delay.as_millis().to_string());
-        proposal.push(config_record(&cluster, REPLACE_AFTER_CONFIG, Some(&value)))?;
+    // Only the stored settings count, so that all controllers and tools agree on them.
+    let config = controller.config();
+    let delay = config.replace_after.filter(|delay| !delay.is_zero());
+    let defaults = [
+        (REPLACE_AFTER_CONFIG, delay.map(|delay| delay.as_millis().to_string())),
+        (REBALANCE_CONFIG, config.rebalance.then(|| "true".to_owned())),
+    ];
+    for (key, value) in defaults {
+        if value.is_some() && proposal.state().configs().cluster_config(key).is_none() {
+            proposal.push(config_record(&ConfigResource::cluster(), key, value.as_deref()))?;
+        }
     }
 
     let Some(delay) = settings.replace_after else {
@@ -263,10 +274,25 @@ fn take_plan(proposal: &mut Proposal<'_>) -> Result<Vec<PlannedChange>, EarlyRet
     if let Some(event) = BalancerEvent::for_stalls(&image, &plan.copies.new_stalls) {
         state.push_event(event);
     }
+    state.status.repair.rebalancing = describe_rebalancing(&image, &plan.copies);
 
     state.repair.copies = Arc::new(plan.copies);
+    state.repair.sample_position = plan.sample_position;
     state.repair.offline_replicas = plan.offline_replicas;
     Ok(plan.changes)
+}
+
+fn describe_rebalancing(image: &MetadataImage, copies: &Copies) -> RebalanceStatus {
+    let mut status = RebalanceStatus::default();
+    for reason in copies.reasons.values() {
+        *status.moves.entry(*reason).or_default() += 1;
+    }
+
+    let stalled = copies.watched.iter().filter(|(_, copy)| copy.is_stalled());
+    let stalled: Vec<_> = stalled.map(|(key, _)| *key).collect();
+    status.stalled_count = stalled.len();
+    status.stalled_examples = name_copies(image, &stalled);
+    status
 }
 
 /// Begins a plan of the repair, if one is due and could find something to do.
@@ -286,7 +312,7 @@ fn repair_if_due(
     if !repair.planner.is_due(now) {
         return;
     }
-    if !repair.has_work() && repair.brokers.lagging.is_empty() {
+    if !repair.has_work() && repair.brokers.lagging.is_empty() && !settings.is_rebalancing() {
         repair.planner.idle_input = None;
         status.repair.failure = None;
         status.repair.remaining_bytes = 0;
@@ -308,6 +334,7 @@ fn repair_if_due(
         disks: Disks::new(reported, &repair.recent, now),
         copies: repair.copies.clone(),
         ended: std::mem::take(&mut repair.ended),
+        sample_position: repair.sample_position,
     };
     match repair.planner.begin_plan(controller, input, now) {
         Ok(job) => proposal.spawn(job),
@@ -331,10 +358,15 @@ fn make_changes(
         };
 
         match action {
-            // The balancer may have been paused while the plan was computed.
+            // The settings may have changed while the plan was computed.
             Action::Replace { .. } if settings.is_paused => {}
-            Action::Replace { from, to } => {
-                started.extend(start_replacement(controller, proposal, id, &partition, from, to)?);
+            Action::Replace { reason, .. }
+                if reason != MoveReason::Repair && !settings.is_rebalancing() => {}
+            Action::Replace { from, to, reason } => {
+                let planned = Move { topic: id.topic, partition: id.index, from, to, reason };
+                if start_replacement(controller, proposal, &partition, planned)? {
+                    started.push(planned);
+                }
             }
             Action::TakeBack { receiver, bytes } => {
                 take_back(controller, proposal, id, &partition, receiver, bytes)?;
@@ -354,15 +386,15 @@ fn make_changes(
     Ok(())
 }
 
-/// Starts a replacement, unless its reason or its receiver no longer qualifies.
+/// Starts a replacement, unless its reason or its receiver no longer qualifies. Returns whether it
+/// was started.
 fn start_replacement(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
-    id: PartitionId,
     partition: &Partition,
-    from: NodeId,
-    to: NodeId,
-) -> Result<Option<Move>, EarlyReturn> {
+    Move { topic, partition: index, from, to, reason }: Move,
+) -> Result<bool, EarlyReturn> {
+    let id = PartitionId::new(topic, index);
     let image = proposal.state();
     let topic = TopicToPlace::existing(controller, image, id.topic);
     let mut rules = Rules::new(image, controller.placer());
@@ -371,7 +403,12 @@ fn start_replacement(
 
     let active = ActiveBrokers::from_proposal(proposal);
     let RepairState { brokers, copies, .. } = &proposal.soft_state().balancer.repair;
-    let has_reason = brokers.is_leaving(image, partition, from) || copies.is_stalled(id, from);
+    let has_reason = match reason {
+        MoveReason::Repair => {
+            brokers.is_leaving(image, partition, from) || copies.is_stalled(id, from)
+        }
+        _ => partition.replicas.len() >= controller.topic_rules(image, topic.name()).min_isr,
+    };
     let has_receiver = if partition.has_replica(to) {
         !brokers.is_leaving(image, partition, to)
     } else {
@@ -380,7 +417,7 @@ fn start_replacement(
                 || violations.count <= max_violations(&mut rules, &topic, &current))
     };
     if !has_reason || !has_receiver {
-        return Ok(None);
+        return Ok(false);
     }
 
     let gives_up_running = partition.is_reassigning() && active.get(from).is_some();
@@ -388,8 +425,13 @@ fn start_replacement(
 
     let now = proposal.now();
     let copies = Arc::make_mut(&mut proposal.soft_state_mut().balancer.repair.copies);
-    copies.on_started(id, to, now, gives_up_running);
-    Ok(Some(Move { topic: id.topic, partition: id.index, from, to, reason: MoveReason::Repair }))
+    if matches!(reason, MoveReason::Repair | MoveReason::FullDisk) {
+        copies.on_started(id, to, now, gives_up_running);
+    }
+    if reason != MoveReason::Repair {
+        copies.reasons.insert(id, reason);
+    }
+    Ok(true)
 }
 
 /// Ends the copy to `receiver`. A replica that the reassignment is removing takes its place again,

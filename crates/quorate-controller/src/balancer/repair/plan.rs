@@ -6,12 +6,14 @@ use std::sync::Arc;
 use quorate_metadata::balancing::BalancerSettings;
 use quorate_metadata::{MetadataImage, NodeList, Partition, PartitionId};
 use quorate_placement::TopicDescriber;
+use quorate_placement::balancer::MoveReason;
 use quorate_types::{MonoTime, NodeId, PartitionEpoch, catch_panic};
 
 use super::copies::Copies;
 use super::disks::{DiskState, Disks};
 use super::down_brokers::DownBrokers;
-use super::receivers::{Demand, Receivers};
+use super::rebalance::Rebalancer;
+use super::receivers::{Demand, Purpose, Receivers};
 use crate::balancer::plan::{PlanContext, shorten};
 use crate::balancer::planner::Plan;
 use crate::balancer::{BlockedReplicas, WaitReason, WaitingPartitions};
@@ -20,7 +22,7 @@ use crate::replication::awaited_replicas;
 use crate::shards::is_single_owner;
 
 /// The changes of a plan are made in one step of the event loop, which asks the placer about each.
-const MAX_CHANGES: usize = 40;
+pub(super) const MAX_CHANGES: usize = 40;
 
 /// Everything that a plan depends on.
 #[derive(Debug)]
@@ -33,6 +35,8 @@ pub(super) struct RepairInput {
     /// The copies as of the last plan, and the reassignments among them that have ended since.
     pub copies: Arc<Copies>,
     pub ended: BTreeSet<PartitionId>,
+    /// Where the sample of the rebalancing continues.
+    pub sample_position: u64,
 }
 
 #[derive(Debug, Default)]
@@ -43,6 +47,7 @@ pub(super) struct RepairPlan {
     pub blocked: BTreeMap<NodeId, BlockedReplicas>,
     pub offline_replicas: usize,
     pub remaining_bytes: u64,
+    pub sample_position: u64,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -56,7 +61,7 @@ pub(super) struct PlannedChange {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Action {
     /// The replica on `to` takes the place of the replica on `from`.
-    Replace { from: NodeId, to: NodeId },
+    Replace { from: NodeId, to: NodeId, reason: MoveReason },
     /// The copy to `receiver` ends after it has reached `bytes`, because that broker is full.
     TakeBack { receiver: NodeId, bytes: u64 },
     /// The reassignment waits for no replica. An unclean election completes no reassignment, and
@@ -81,6 +86,18 @@ impl RepairInput {
     pub(super) fn is_leaving(&self, partition: &Partition, node: NodeId) -> bool {
         self.brokers.is_leaving(&self.image, partition, node)
     }
+
+    /// Whether the broker is full, and the controller moves replicas off full brokers.
+    pub(super) fn is_relieved(&self, broker: NodeId) -> bool {
+        self.settings.is_rebalancing()
+            && self.disks.measurement(broker).is_some_and(|disk| self.settings.is_full(disk.space))
+    }
+
+    /// Whether the partition's size is unknown, but its leader may be about to report it.
+    pub(super) fn is_size_awaited(&self, id: PartitionId, partition: &Partition) -> bool {
+        self.disks.reported_size(id).is_none()
+            && partition.leader.is_some_and(|leader| self.disks.state(leader) != DiskState::Silent)
+    }
 }
 
 impl Plan for RepairPlan {
@@ -93,7 +110,8 @@ impl Plan for RepairPlan {
         let copies = input.copies.update(input);
         let rules = Rules::new(&input.image, context.plugins.placer());
         let mut receivers = Receivers::new(input, &copies, rules);
-        let mut plan = RepairPlan { copies, ..RepairPlan::default() };
+        let mut plan =
+            RepairPlan { copies, sample_position: input.sample_position, ..RepairPlan::default() };
 
         // These changes come first, because they add no load and may free a disk.
         let covered = plan.copies.reassignments.keys();
@@ -108,6 +126,10 @@ impl Plan for RepairPlan {
                 plan.add_partition(context, input, &mut receivers, id, &partition);
             }
         }
+
+        if input.settings.is_rebalancing() && !input.settings.is_paused {
+            Rebalancer::new(context, input, &mut receivers, &mut plan).add_moves();
+        }
         plan
     }
 
@@ -117,6 +139,16 @@ impl Plan for RepairPlan {
 }
 
 impl RepairPlan {
+    /// Whether the repair is moving a replica, or soon will. A stalled copy, or a partition without
+    /// a leader or a receiver, may stay as it is for ever.
+    pub(super) fn can_repair(&self) -> bool {
+        let is_brief =
+            |reason: &WaitReason| reason.is_routine() || *reason == WaitReason::ReceiverDown;
+        !self.changes.is_empty()
+            || !self.copies.used_parts.is_empty()
+            || self.waiting.keys().any(is_brief)
+    }
+
     fn count_remaining(&mut self, input: &RepairInput, id: PartitionId, partition: &Partition) {
         let mut bytes = 0u64;
         for &node in partition.replicas.iter().filter(|node| input.is_leaving(partition, **node)) {
@@ -265,19 +297,29 @@ fn plan_replacement(
     partition: &Partition,
     replicas: &[NodeId],
 ) -> Result<Action, Wait> {
-    let demand = Demand::new(input, id, partition);
-    let is_size_awaited = input.disks.reported_size(id).is_none()
-        && partition.leader.is_some_and(|leader| input.disks.state(leader) != DiskState::Silent);
+    let purpose = match partition.removing.as_slice() {
+        [source] if input.is_relieved(*source) && !input.is_leaving(partition, *source) => {
+            Purpose::Relief
+        }
+        _ if partition.isr.len() == 1 => Purpose::LastReplica,
+        _ => Purpose::Repair,
+    };
+    let demand = Demand::new(input, id, purpose);
+    let reason = MoveReason::Repair;
 
     let mut refusal = None;
     for &from in replicas {
         if let Some(to) = receivers.choose_removed(topic, partition, from) {
-            return Ok(Action::Replace { from, to });
+            return Ok(Action::Replace { from, to, reason });
         }
 
         match receivers.choose(topic, partition, from, demand) {
-            Ok(_) if is_size_awaited => return Err(WaitReason::NoReport.into()),
-            Ok(to) => return receivers.reserve(to, demand).map(|()| Action::Replace { from, to }),
+            Ok(_) if input.is_size_awaited(id, partition) => {
+                return Err(WaitReason::NoReport.into());
+            }
+            Ok(to) => {
+                return receivers.reserve(to, demand).map(|()| Action::Replace { from, to, reason });
+            }
             Err(wait) if input.is_leaving(partition, from) => refusal = Some(wait),
 
             // A stalled copy may still end.

@@ -9,6 +9,9 @@
 //! 3. **A receiver must end with one and a half reserves free.** The half leaves room for writes,
 //!    so that the receiver is not full a moment later. For a partition with one replica in sync,
 //!    which may be refusing writes, one reserve is enough.
+//! 4. **Only brokers that report their disks receive replicas that need no repair.** A move for a
+//!    better layout must leave three reserves free, or a partition whose size swings would keep
+//!    moving between a broker that is being filled and one that is being relieved.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -27,7 +30,7 @@ use crate::partitions::placement_rules::Rules;
 /// The brokers that may receive replicas, including what the current plan has given them.
 pub(super) struct Receivers<'a> {
     input: &'a RepairInput,
-    rules: Rules<'a>,
+    pub rules: Rules<'a>,
     brokers: BTreeMap<NodeId, Receiver<'a>>,
 }
 
@@ -38,7 +41,7 @@ struct Receiver<'a> {
     replica_count: usize,
     /// The parts of its slots that no copy takes.
     free_parts: usize,
-    is_report_awaited: bool,
+    disk_state: DiskState,
     /// `None` if nothing guards the broker's disks.
     room: Option<Room>,
 }
@@ -55,7 +58,19 @@ struct Room {
 pub(super) struct Demand {
     bytes: u64,
     slot_parts: usize,
-    is_last_replica: bool,
+    purpose: Purpose,
+}
+
+/// Why a replica is copied. The less urgent the reason, the more it asks of the receiver.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// The repair of a partition that has one replica in sync.
+    LastReplica,
+    Repair,
+    /// The relief of a full broker.
+    Relief,
+    /// A better layout.
+    Balance,
 }
 
 /// The smallest rank is the best. The fields are compared in their order.
@@ -73,21 +88,31 @@ struct Rank {
 }
 
 impl Demand {
-    pub(super) fn new(input: &RepairInput, id: PartitionId, partition: &Partition) -> Demand {
-        Demand {
-            bytes: input.disks.needed_bytes(id),
-            slot_parts: slot_parts(input.disks.reported_size(id)),
-            is_last_replica: partition.isr.len() == 1,
-        }
+    /// The least that a move for a better layout needs.
+    pub(super) const SMALLEST: Demand =
+        Demand { bytes: 0, slot_parts: 1, purpose: Purpose::Balance };
+
+    pub(super) fn new(input: &RepairInput, id: PartitionId, purpose: Purpose) -> Demand {
+        let slot_parts = slot_parts(input.disks.reported_size(id));
+        Demand { bytes: input.disks.needed_bytes(id), slot_parts, purpose }
     }
 }
 
 impl Receiver<'_> {
-    /// Rule 3.
+    /// Rules 3 and 4.
     fn has_room(&self, demand: Demand) -> bool {
+        let (half_reserves, needs_report) = match demand.purpose {
+            Purpose::LastReplica => (2, false),
+            Purpose::Repair => (3, false),
+            Purpose::Relief => (3, true),
+            Purpose::Balance => (6, true),
+        };
+        if needs_report && self.disk_state == DiskState::Silent {
+            return false;
+        }
+
         self.room.is_none_or(|Room { free, reserve }| {
-            let margin = if demand.is_last_replica { reserve } else { reserve + reserve / 2 };
-            free >= demand.bytes.saturating_add(margin)
+            free >= demand.bytes.saturating_add(reserve.saturating_mul(half_reserves) / 2)
         })
     }
 
@@ -95,7 +120,7 @@ impl Receiver<'_> {
     fn obstacle(&self, demand: Demand) -> Option<WaitReason> {
         if !self.registration.is_active() {
             Some(WaitReason::ReceiverDown)
-        } else if self.is_report_awaited {
+        } else if self.disk_state == DiskState::Awaited {
             Some(WaitReason::NoReport)
         } else {
             (self.free_parts < demand.slot_parts).then_some(WaitReason::ReceiverBusy)
@@ -124,7 +149,7 @@ impl<'a> Receivers<'a> {
                 replica_count: image.topics().broker_counts(id).replicas,
                 free_parts: (settings.max_receiver_copies * PARTS_PER_SLOT)
                     .saturating_sub(used_parts),
-                is_report_awaited: disks.state(id) == DiskState::Awaited,
+                disk_state: disks.state(id),
                 room,
             };
             (id, receiver)
@@ -134,7 +159,7 @@ impl<'a> Receivers<'a> {
     }
 
     /// A replica that the partition's reassignment is removing, and that can take the place of
-    /// `from` without a copy, because it is in sync.
+    /// `from` without a copy, because it is in sync. A full broker would give it up again.
     pub(super) fn choose_removed(
         &mut self,
         topic: &dyn TopicDescriber,
@@ -144,8 +169,11 @@ impl<'a> Receivers<'a> {
         let input = self.input;
         let current = partition.target_replicas();
         let removed = partition.removing.iter().copied();
-        let in_sync = removed
-            .filter(|node| partition.is_in_isr(*node) && !input.is_leaving(partition, *node));
+        let in_sync = removed.filter(|node| {
+            partition.is_in_isr(*node)
+                && !input.is_leaving(partition, *node)
+                && !input.is_relieved(*node)
+        });
         in_sync
             .min_by_key(|node| best_target(&mut self.rules, topic, &current, from, *node).1.count)
     }
@@ -194,7 +222,8 @@ impl<'a> Receivers<'a> {
                 failure_domains: Reverse(violations.domain_counts),
                 staying_in_rack: racks.iter().filter(|other| Some(**other) == rack).count(),
                 is_down: !receiver.registration.is_active(),
-                delays_last_replica: demand.is_last_replica && receiver.obstacle(demand).is_some(),
+                delays_last_replica: demand.purpose == Purpose::LastReplica
+                    && receiver.obstacle(demand).is_some(),
                 replicas_per_weight: ((receiver.replica_count as u64) << 32)
                     / u64::from(receiver.weight),
                 id: to,
@@ -212,6 +241,21 @@ impl<'a> Receivers<'a> {
                 Err(Wait { reason: WaitReason::NoReceiver, details })
             }
         }
+    }
+
+    /// Lets a copy that the repair does not cover take its part of a slot.
+    pub(super) fn occupy(&mut self, id: NodeId, demand: Demand) {
+        if let Some(receiver) = self.brokers.get_mut(&id) {
+            receiver.free_parts = receiver.free_parts.saturating_sub(demand.slot_parts);
+        }
+    }
+
+    /// Whether the broker can begin a copy now.
+    pub(super) fn accepts(&self, id: NodeId, demand: Demand) -> bool {
+        let receiver = self.brokers.get(&id);
+        receiver.is_some_and(|receiver| {
+            receiver.has_room(demand) && receiver.obstacle(demand).is_none()
+        })
     }
 
     /// Plans a new replica on a chosen broker. A replica that must wait counts too, so that the
