@@ -49,6 +49,9 @@ enum Command {
         /// The bytes that the node may use, if it shares its disk with others
         #[arg(long)]
         capacity: Option<u64>,
+        /// The node's rack. The replicas of a partition are spread over the racks
+        #[arg(long)]
+        rack: Option<String>,
     },
     /// Prints all buckets, and then their changes
     Watch,
@@ -78,8 +81,9 @@ fn main() -> anyhow::Result<ExitCode> {
         Command::Controller { id, directory } => {
             run(run_controller(NodeId(id), directory, &controllers))
         }
-        Command::Node { id, directory, address, disk, capacity } => {
-            let spec = BrokerSpec::new(NodeId(id), directory, &controllers)?;
+        Command::Node { id, directory, address, disk, capacity, rack } => {
+            let mut spec = BrokerSpec::new(NodeId(id), directory, &controllers)?;
+            spec.rack = rack;
             run(run_node(spec.with_label("disk", disk), &address, capacity))
         }
         Command::Watch => run(watch(&controllers)),
@@ -103,6 +107,7 @@ async fn run_controller(id: NodeId, directory: PathBuf, controllers: &str) -> an
     spec.config.broker_heartbeat_interval = Duration::from_millis(500);
     // A real store waits for longer than the restart of a machine takes.
     spec.config.replace_after = Some(Duration::from_secs(10));
+    spec.config.rebalance = true;
     let controller = spec.start().await?;
 
     wait_for_stop(controller.stopped()).await?;

@@ -1,6 +1,6 @@
 //! The blob store in real processes, while clients write.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::Command;
@@ -26,7 +26,7 @@ use crate::common::{ChildGuard, TIMEOUT, free_base_port, program, signal};
 #[path = "../../blob_store/main.rs"]
 mod store;
 
-/// The only data node without an SSD.
+/// The only data node without an SSD, unless the nodes have racks.
 const HDD: i32 = 15;
 
 /// A node with an SSD that joins the nodes 11 to 14.
@@ -44,6 +44,7 @@ struct Processes {
     has_slow_syncs: bool,
     /// The bytes that each data node may use.
     capacity: u64,
+    racks: BTreeMap<i32, &'static str>,
 }
 
 impl Processes {
@@ -56,6 +57,7 @@ impl Processes {
             running: BTreeMap::new(),
             has_slow_syncs: false,
             capacity: 10 << 30,
+            racks: BTreeMap::new(),
         }
     }
 
@@ -77,7 +79,8 @@ impl Processes {
             .arg(self.path(id));
         if role == "node" {
             command.arg(format!("127.0.0.1:{}", self.first_node_port + id as u16 - 11));
-            command.arg(if id == HDD { "hdd" } else { "ssd" });
+            command.arg(if id == HDD && self.racks.is_empty() { "hdd" } else { "ssd" });
+            command.args(self.racks.get(&id).into_iter().flat_map(|rack| ["--rack", rack]));
             command.args(["--capacity", &self.capacity.to_string()]);
         }
 
@@ -367,6 +370,57 @@ async fn slow_nearly_full_nodes_survive_a_death_and_the_repair_ends_when_a_node_
 
     assert!([12, 13, 14, FIFTH].into_iter().all(|id| processes.used_percent(id) < 90));
     check_acknowledged_blobs(&processes, &clients).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, so CI runs it"]
+async fn slow_the_store_stays_balanced_over_its_racks_while_it_grows_and_shrinks() {
+    let mut processes = Processes::new();
+    processes.racks = (11..).zip(["a", "b", "c", "a", "b", "c", "a"]).collect();
+    [1, 2, 3, 11, 12, 13].into_iter().for_each(|id| processes.start(id));
+    let mut clients = Clients::new(&processes).await;
+    wait_until("the nodes run", || (11..=13).all(|id| clients.is_active(id))).await;
+
+    processes
+        .run("topics create t -p 12 -r 3 --config min.insync.replicas=2 --bootstrap-controller @");
+    (0..12).for_each(|partition| clients.start_writer("t", partition));
+
+    (14..=16).for_each(|id| processes.start(id));
+    wait_until_at_rest(&processes, &clients, [6, 6, 6, 6, 6, 6, 0]).await;
+
+    processes.running.remove(&11);
+    wait_until_at_rest(&processes, &clients, [0, 6, 6, 12, 6, 6, 0]).await;
+
+    processes.start(17);
+    wait_until_at_rest(&processes, &clients, [0, 6, 6, 6, 6, 6, 6]).await;
+
+    for id in [12, 13] {
+        processes.run(&format!("brokers drain {id} --bootstrap-controller @"));
+        processes.stop(id);
+    }
+    wait_until_at_rest(&processes, &clients, [0, 0, 0, 6, 12, 12, 6]).await;
+
+    clients.writers.shutdown().await;
+    check_acknowledged_blobs(&processes, &clients).await;
+}
+
+/// Waits until the nodes from 11 on have these numbers of replicas, and each partition has one in
+/// each rack. No further replica may move then.
+async fn wait_until_at_rest(processes: &Processes, clients: &Clients, counts: [usize; 7]) {
+    let has_counts = || (11..).zip(counts).all(|(id, count)| clients.replica_count(id) == count);
+    wait_until(&format!("the nodes have {counts:?} replicas"), has_counts).await;
+    clients.wait_for_full_isrs().await;
+
+    let layout = || Vec::from_iter(clients.partitions().into_values().map(|state| state.replicas));
+    let before = layout();
+    for replicas in &before {
+        let racks = BTreeSet::from_iter(replicas.iter().map(|node| processes.racks[&node.0]));
+        assert_eq!(racks.len(), 3, "{replicas:?}");
+    }
+
+    // The controller plans once a second.
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(layout(), before);
 }
 
 /// Compares the files of each partition's three replicas with the blobs that were acknowledged.

@@ -113,6 +113,11 @@ impl<R: Replication> DataBroker<R> {
         }
     }
 
+    pub(super) fn make_room(&self) {
+        self.files.set_space_left(None);
+        self.files.set_space(Some(LARGE_DISK));
+    }
+
     /// After a removal, the next log of a partition rightly begins empty.
     pub(super) fn forget_log_ends(&mut self) {
         self.closed_logs.clear();
@@ -259,7 +264,7 @@ impl<R: Replication> DataSimulation<R> {
         };
 
         // The operator has made room on a full disk before the restart.
-        broker.files.set_space_left(None);
+        broker.make_room();
         let is_woken = Arc::new(WakeFlag::default());
         node.set_waker(Waker::from(is_woken.clone()));
         let config = node.broker().lifecycle().config();

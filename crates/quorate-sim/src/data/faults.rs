@@ -214,7 +214,7 @@ impl<R: Replication> DataSimulation<R> {
         self.is_expansion_hidden = false;
         for (id, broker) in &mut self.brokers {
             broker.job_slowdown = 1;
-            broker.files.set_space_left(None);
+            broker.make_room();
             if let Some((node, _)) = broker_node(&mut self.nodes, *id)
                 && node.broker().replicas().directories().any(|directory| !directory.is_intact())
             {

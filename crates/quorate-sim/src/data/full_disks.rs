@@ -11,13 +11,14 @@
 use std::time::Duration;
 
 use quorate_broker::replicas::ReplicaStorage;
+use quorate_metadata::PartitionId;
 use quorate_metadata::balancing::BrokerMark;
-use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_types::{DiskSpace, NodeId};
 
 use super::Replication;
 use super::brokers::LARGE_DISK;
 use super::removals::reassignment_request;
+use super::repair::has_moves_with_leader;
 use super::simulation::DataSimulation;
 use crate::kafka::driver::Workload;
 use crate::violation::CheckResult;
@@ -101,8 +102,4 @@ impl<R: Replication> DataSimulation<R> {
         let directory = R::with_replica(storage, id, |replica| replica.directory().clone())?;
         storage.measure(&directory, &[id]).ok()??.replica_bytes.pop()
     }
-}
-
-fn has_moves_with_leader(image: &MetadataImage) -> bool {
-    image.topics().reassigning().any(|(_, partition)| partition.leader.is_some())
 }

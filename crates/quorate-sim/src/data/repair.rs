@@ -1,5 +1,6 @@
 //! Runs in which the controller restores replicas: brokers die for good, and an operator drains
-//! brokers, adds partitions and begins moves of their own, between the usual faults.
+//! brokers, adds partitions and begins moves of their own, between the usual faults. In half of the
+//! runs the controller also rebalances.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use quorate_metadata::balancing::{BrokerMark, PAUSED_CONFIG};
 use quorate_metadata::{MetadataImage, Partition, PartitionId};
 use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate_protocol::messages::{CreatePartitionsRequest, UnregisterBrokerRequest};
-use quorate_types::NodeId;
+use quorate_types::{DiskSpace, NodeId};
 
 use super::Replication;
 use super::invariants::violation;
@@ -29,6 +30,7 @@ const REPLACEMENT_FIRST: &str = "a replica is removed only when its replacement 
 const ISR_KEPT: &str = "a repair shrinks the ISR only if all remaining replicas are in sync";
 const RESTORED: &str = "each partition with a leader gets all its replicas in sync";
 const SAME_FACTOR: &str = "an added partition has the replication factor of its topic";
+const AT_REST: &str = "the moves of replicas end after the faults";
 const COMPLETED: &str = "a repair that waits for no replica is completed";
 
 impl<R: Replication> DataSimulation<R> {
@@ -43,7 +45,7 @@ impl<R: Replication> DataSimulation<R> {
             timeout,
         ))?;
 
-        match self.nodes.rng.index(10) {
+        match self.nodes.rng.index(11) {
             0 | 1 => self.kill_for_good(holder),
             2 => self.set_mark(holder, Some(BrokerMark::Drain))?,
             3 => {
@@ -55,6 +57,7 @@ impl<R: Replication> DataSimulation<R> {
             6 => self.unregister_dead_broker()?,
             7 => self.add_partition()?,
             8 => self.stop_replicas_during_copy(id, holder)?,
+            9 => self.shrink_disk(holder),
             _ => {}
         }
 
@@ -92,6 +95,22 @@ impl<R: Replication> DataSimulation<R> {
     pub(super) fn set_mark(&mut self, broker: NodeId, mark: Option<BrokerMark>) -> CheckResult {
         self.nodes.note(None, || format!("the operator marks {broker} with {mark:?}"));
         self.nodes.send_to_controller(mark_request(broker, mark))
+    }
+
+    /// Makes the broker's disk so small that it is full or soon will be, until the broker restarts.
+    /// The growing partitions may then fill the disk, which counts as a fault.
+    fn shrink_disk(&mut self, broker: NodeId) {
+        let Some(process) = self.process(broker) else {
+            return;
+        };
+        process.has_storage_fault = true;
+
+        let files = &self.brokers[&broker].files;
+        let used: u64 = files.files().iter().map(|(_, bytes)| bytes.len() as u64).sum();
+        let total = 1 + used * [105, 120, 200, 400][self.nodes.rng.index(4)] / 100;
+        files.set_space(Some(DiskSpace::of_share(total, used)));
+        self.nodes
+            .note(Some(broker), || format!("uses {used} bytes, and its disk shrinks to {total}"));
     }
 
     fn add_partition(&mut self) -> CheckResult {
@@ -337,6 +356,15 @@ impl<R: Replication> DataSimulation<R> {
                 started_at = None;
             }
             Ok(have_started && has_waited && this.partitions.iter().all(is_restored))
+        })?;
+
+        // A broker receives a replica for a better balance only when it has run for the delay.
+        let mut last_move = (self.replaced_replicas, self.nodes.now);
+        self.wait_until(AT_REST, |this| {
+            if this.replaced_replicas != last_move.0 || has_moves_with_leader(this.image()) {
+                last_move = (this.replaced_replicas, this.nodes.now);
+            }
+            Ok(this.nodes.now.since(last_move.1) > REPLACE_AFTER * 4)
         })
     }
 
@@ -354,6 +382,10 @@ impl<R: Replication> DataSimulation<R> {
                 && complete.all(is_dead)
         })
     }
+}
+
+pub(super) fn has_moves_with_leader(image: &MetadataImage) -> bool {
+    image.topics().reassigning().any(|(_, partition)| partition.leader.is_some())
 }
 
 fn violated_by_removal(

@@ -100,6 +100,7 @@ fn run_seed<R: Replication>(
     let mut spec = ClusterSpec { controller, ..random_spec(&mut rng, broker_count) };
     if has_repair {
         spec.controller.replace_after = Some(repair::REPLACE_AFTER);
+        spec.controller.rebalance = rng.one_in(2);
     }
     spec.has_forged_requests &= run.has_all_faults();
 
