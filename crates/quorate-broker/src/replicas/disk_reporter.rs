@@ -28,8 +28,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Assignments wait for a measurement. If it takes longer than this, the next one is smaller.
 const MAX_MEASURING_TIME: Duration = Duration::from_millis(500);
 
-/// How long the unfencing waits for the first measurement.
-const MAX_UNFENCING_DELAY: Duration = Duration::from_secs(3);
+/// How long the unfencing waits for the first measurement. A measurement that takes longer counts
+/// as too slow, and is followed by a pause of [`SLOW_PAUSE_FACTOR`] times its length.
+const MAX_DELAY: Duration = Duration::from_secs(3);
+const SLOW_PAUSE_FACTOR: u32 = 20;
 
 /// The bytes of a report's own fields, of a topic, of a size, and of the mark of a paused copy.
 const HEADER_BYTES: usize = 40;
@@ -38,6 +40,7 @@ const SIZE_BYTES: usize = 13;
 const PAUSE_BYTES: usize = 3;
 
 const MIN_SIZES: usize = 16;
+const MAX_SIZES: usize = DiskReport::MAX_BYTES / SIZE_BYTES;
 const MAX_ROUTINE_SIZES: usize = 100;
 
 /// The replicas whose sizes could be reported, with their directories. Each list is ordered by the
@@ -78,17 +81,17 @@ pub(crate) struct DiskReporter {
     next_measurement: MonoTime,
     /// When the first measurement began, and whether it has ended.
     first_start: Option<MonoTime>,
-    has_first_result: bool,
+    pub(super) has_first_result: bool,
     is_unsupported: bool,
-    is_failing: bool,
+    /// Whether the last measurement has failed or was too slow.
+    has_problem: bool,
     /// The number of sizes that the storage can probably measure in time.
     max_sizes: usize,
     /// The cursors advance only when a heartbeat carries the sizes, because heartbeats can be rarer
     /// than measurements.
     cursors: Cursors,
     last: Option<Measurement>,
-    /// The directories that were full at the last good measurement. A measurement that fails does
-    /// not resume their copies, because a full disk may be the very cause.
+    /// The directories that were full at the last good measurement, while that is reported.
     pub(super) full_directories: BTreeSet<DirectoryId>,
 }
 
@@ -105,7 +108,7 @@ impl DiskReporter {
     pub(super) fn deadline(&self) -> Option<MonoTime> {
         let deadline = match self.first_start {
             _ if self.is_unsupported => return None,
-            Some(start) if !self.has_first_result => start + MAX_UNFENCING_DELAY,
+            Some(start) if !self.has_first_result => start + MAX_DELAY,
             _ => self.next_measurement,
         };
         Some(deadline).filter(|deadline| *deadline > self.now)
@@ -114,8 +117,13 @@ impl DiskReporter {
     /// Whether the unfencing should wait. Without a report, the controller would give an empty
     /// broker replicas regardless of its space.
     pub(crate) fn is_awaiting_first_result(&self) -> bool {
-        !self.has_first_result
-            && self.first_start.is_none_or(|start| self.now < start + MAX_UNFENCING_DELAY)
+        !self.has_first_result && self.first_start.is_none_or(|start| self.now < start + MAX_DELAY)
+    }
+
+    /// Whether a replica that is being added may grow in this directory. Before the first result
+    /// the directory may be full, so each restart would cost a part of the reserve.
+    pub(super) fn accepts_copies(&self, directory: DirectoryId) -> bool {
+        self.has_first_result && !self.full_directories.contains(&directory)
     }
 
     /// Chooses the replicas for a measurement of the online `directories`, and returns its job.
@@ -156,32 +164,50 @@ impl DiskReporter {
         (Job::Measure { directories }, running)
     }
 
-    /// Handles the result of the job. Returns a warning if the measurements have begun to fail.
+    /// Handles the result of the job. Returns a warning if the measurements have begun to fail, or
+    /// to take too long.
     pub(super) fn finish(
         &mut self,
         now: MonoTime,
         running: RunningMeasurement,
         result: Result<Option<Vec<DirectoryUsage>>, String>,
     ) -> Option<String> {
-        // A slow storage spends at most half of its time on measurements.
+        // Assignments wait for each measurement, so a slow storage is asked less, and less often.
         let elapsed = now.since(running.started_at);
-        self.next_measurement = now + INTERVAL.max(elapsed);
-        let sizes: usize = running.requests.iter().map(|(_, replicas)| replicas.len()).sum();
-        self.max_sizes = if elapsed > MAX_MEASURING_TIME { sizes / 2 } else { sizes * 2 };
+        let is_too_slow = elapsed > MAX_DELAY;
+        let pause = if is_too_slow { elapsed * SLOW_PAUSE_FACTOR } else { elapsed.max(INTERVAL) };
+        self.next_measurement = now + pause;
+        self.max_sizes = if elapsed > MAX_MEASURING_TIME {
+            running.requests.iter().map(|(_, replicas)| replicas.len()).sum::<usize>() / 2
+        } else {
+            (self.max_sizes.max(MIN_SIZES) * 2).min(MAX_SIZES)
+        };
 
         let is_first = !std::mem::replace(&mut self.has_first_result, true);
-        let was_failing = std::mem::replace(&mut self.is_failing, result.is_err());
+        let has_guard = running.settings.disk_reserve_percent > 0;
+        let mut problem = is_too_slow
+            .then(|| format!("the storage has taken {elapsed:.1?} to measure its directories"));
         match result {
             Ok(Some(usages)) => self.store(running, usages),
             Ok(None) => self.is_unsupported = is_first,
-            Err(reason) if !was_failing => {
-                return Some(format!(
-                    "{reason}; if this lasts for a minute, the repair no longer protects this broker's disks"
-                ));
-            }
-            Err(_) => {}
+            Err(reason) => problem = Some(reason),
         }
-        None
+
+        // The controller no longer hears of paused copies then, so they would wait for ever.
+        self.forget_outdated(now);
+        if self.last.is_none() || !has_guard {
+            self.full_directories.clear();
+        }
+
+        let had_problem = std::mem::replace(&mut self.has_problem, problem.is_some());
+        let problem = problem.filter(|_| !had_problem)?;
+        Some(format!(
+            "{problem}; after a minute without a measurement, nothing protects this broker's disks"
+        ))
+    }
+
+    fn forget_outdated(&mut self, now: MonoTime) {
+        self.last.take_if(|last| now.since(last.started_at) > DiskReport::MAX_AGE);
     }
 
     fn store(&mut self, running: RunningMeasurement, usages: Vec<DirectoryUsage>) {
@@ -222,7 +248,7 @@ impl DiskReporter {
     }
 
     pub(crate) fn add_to_heartbeat(&mut self, now: MonoTime, request: &mut BrokerHeartbeatRequest) {
-        self.last.take_if(|last| now.since(last.started_at) > DiskReport::MAX_AGE);
+        self.forget_outdated(now);
         let Some(last) = &mut self.last else {
             return;
         };
@@ -293,4 +319,95 @@ fn sizes_to_wire(sizes: impl Iterator<Item = (PartitionId, u64, bool)>) -> Vec<T
         }
     }
     topics
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_types::{DiskSpace, Rng, TopicId};
+
+    use super::*;
+
+    const DIRECTORY: DirectoryId = DirectoryId::MIGRATING;
+
+    /// Measures `lists` in this time, and returns the warning and the next report.
+    fn measure(
+        reporter: &mut DiskReporter,
+        lists: &ReplicaLists,
+        time: Duration,
+    ) -> (Option<String>, Option<DiskReport>) {
+        let directory = ReplicaDirectory::new(DIRECTORY, "/".into(), true, Default::default());
+        let mut settings = BalancerSettings::default();
+        settings.replace_after = Some(time);
+
+        reporter.tick(reporter.next_measurement);
+        let (_, running) = reporter.begin([&directory].into_iter(), lists, settings, Offset::ZERO);
+        let replica_bytes = vec![u64::MAX; running.requests[0].1.len()];
+        let usage = DirectoryUsage { space: DiskSpace::of_share(100, 100), replica_bytes };
+        let now = reporter.now + time;
+        let warning = reporter.finish(now, running, Ok(Some(vec![usage])));
+
+        let mut heartbeat = BrokerHeartbeatRequest::default();
+        reporter.add_to_heartbeat(now, &mut heartbeat);
+        (warning, DiskReport::find_in(&heartbeat.unknown_tags))
+    }
+
+    /// Replicas in topics of this size.
+    fn replicas(seed: u64, count: i32, per_topic: i32) -> Vec<(PartitionId, DirectoryId)> {
+        let mut rng = Rng::new(seed);
+        let topics = (0..count / per_topic).map(|_| TopicId(rng.uuid()));
+        let ids = topics
+            .flat_map(|topic| (0..per_topic).map(move |index| PartitionId::new(topic, index)));
+        BTreeSet::from_iter(ids.map(|id| (id, DIRECTORY))).into_iter().collect()
+    }
+
+    fn count(topics: &[TopicSizes]) -> usize {
+        topics.iter().map(|topic| topic.partitions.len()).sum()
+    }
+
+    #[test]
+    fn reports_fit_into_their_tag_and_name_each_replica_in_turn() {
+        for per_topic in [1, 1000] {
+            let [copies, urgent, routine] = [1, 2, 3].map(|seed| replicas(seed, 1000, per_topic));
+            let lists = ReplicaLists { copies, urgent, routine };
+            let mut reporter = DiskReporter::default();
+
+            let mut named = BTreeSet::new();
+            for _ in 0..40 {
+                let report = measure(&mut reporter, &lists, Duration::ZERO).1.unwrap();
+                for topic in report.copies.iter().chain(&report.led) {
+                    named.extend(topic.partitions.iter().map(|size| (topic.topic_id, size.index)));
+                }
+            }
+            assert_eq!(named.len(), 3000);
+        }
+    }
+
+    #[test]
+    fn a_broker_that_leads_nothing_soon_reports_hundreds_of_copies() {
+        let lists = ReplicaLists { copies: replicas(1, 250, 250), ..Default::default() };
+        let mut reporter = DiskReporter::default();
+        let reports = [(); 6].map(|()| measure(&mut reporter, &lists, Duration::ZERO).1.unwrap());
+        assert_eq!(reports.map(|report| count(&report.copies)), [8, 16, 32, 64, 128, 250]);
+    }
+
+    #[test]
+    fn a_storage_that_measures_slowly_is_rarely_asked() {
+        let mut reporter = DiskReporter::default();
+        let (warning, _) =
+            measure(&mut reporter, &ReplicaLists::default(), Duration::from_secs(30));
+        assert!(warning.unwrap().contains("has taken 30.0s"));
+        assert_eq!(reporter.deadline(), Some(MonoTime::ZERO + Duration::from_secs(630)));
+    }
+
+    #[test]
+    fn the_unfencing_waits_three_seconds_for_a_measurement_and_copies_wait_for_its_end() {
+        let mut reporter = DiskReporter::default();
+        let _running =
+            reporter.begin([].into_iter(), &Default::default(), Default::default(), Offset::ZERO);
+        assert!(reporter.is_awaiting_first_result());
+
+        reporter.tick(reporter.deadline().unwrap());
+        assert_eq!(reporter.now, MonoTime::ZERO + Duration::from_secs(3));
+        assert!(!reporter.is_awaiting_first_result() && !reporter.accepts_copies(DIRECTORY));
+    }
 }

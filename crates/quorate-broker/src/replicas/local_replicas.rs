@@ -462,10 +462,12 @@ impl LocalReplicas {
         running: RunningMeasurement,
         result: Result<Option<Vec<DirectoryUsage>>, String>,
     ) {
+        let is_first = !self.disk_reporter.has_first_result;
         let were_full = self.disk_reporter.full_directories.clone();
         let warning = self.disk_reporter.finish(now, running, result);
         self.outputs.extend(warning.map(ReplicasOutput::DiskProblem));
-        if self.disk_reporter.full_directories == were_full || self.phase != Phase::Running {
+        let has_changed = is_first || self.disk_reporter.full_directories != were_full;
+        if !has_changed || self.phase != Phase::Running {
             return;
         }
 
@@ -822,7 +824,7 @@ impl LocalReplicas {
         // A copy must not fill the disk that the other replicas need. The broker decides this
         // itself, because the controller may be unreachable, or may not have begun the copy.
         if partition.is_unfinished_copy(self.broker)
-            && self.disk_reporter.full_directories.contains(&self.replicas[&id].directory)
+            && !self.disk_reporter.accepts_copies(self.replicas[&id].directory)
         {
             return ReplicaRole::Idle;
         }

@@ -36,7 +36,7 @@
 //!
 //! A directory is *full* if its measurement shows less than the reserve free, which is 10 % by
 //! default. A replica that a reassignment is adding to a full directory is `Idle`, unless it is in
-//! the ISR or the ELR already.
+//! the ISR or the ELR already. Such a replica is also `Idle` until the first measurement has ended.
 //!
 //! # Failed replicas
 //! An error or a panic in `assign`

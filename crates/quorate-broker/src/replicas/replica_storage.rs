@@ -91,7 +91,7 @@ pub trait ReplicaStorage: Send {
     /// The broker calls this method before it is unfenced, and then about once a second, with up to
     /// a few hundred replicas. Assignments wait meanwhile, so do not walk through large trees of
     /// files, and take no lock that is held during a sync. After a slow call, the broker asks about
-    /// fewer replicas.
+    /// fewer replicas. After a call of more than three seconds, it pauses for twenty times as long.
     ///
     /// `Vfs::space_within` of `quorate-storage` measures the space. Call it after you have read the
     /// sizes, so that the space includes all their bytes. Brokers that share a disk must each

@@ -353,6 +353,17 @@ fn in_an_outage_nobody_dies_until_the_operator_drains_a_broker() {
 }
 
 #[test]
+fn a_broker_that_has_just_returned_from_the_dead_does_not_die_in_an_outage() {
+    let mut site = Site::new(3);
+    site.kill(1);
+    site.cluster.unfence_broker(1);
+    site.run(5);
+    [1, 2].into_iter().for_each(|broker| site.cluster.fence_broker(broker));
+    site.run(UNTIL_DEAD);
+    assert!(!site.is_dead(1) && !site.is_dead(2));
+}
+
+#[test]
 fn a_quarter_of_the_brokers_with_replicas_is_not_an_outage() {
     for (holders, is_outage) in [(8, false), (7, true)] {
         let mut site = Site::new(12);

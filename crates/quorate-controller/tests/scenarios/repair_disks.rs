@@ -79,6 +79,53 @@ fn a_receiver_without_room_is_passed_over_for_one_in_a_worse_rack() {
 }
 
 #[test]
+fn a_broker_with_a_new_disk_keeps_the_room_for_its_own_replicas() {
+    let mut store = Store::new("----");
+    let replicas: [&[i32]; 4] = [&[1, 2, 3], &[2, 3, 4], &[3, 4, 1], &[4, 1, 2]];
+    store.create("t", &replicas.repeat(8), 77 * GIB / 24);
+    store.kill(2);
+    store.run(12);
+    store.kill(1);
+    store.drain(1);
+
+    store.storage(2).replace_disk();
+    store.storage(2).copy_rate = 10 * MIB;
+    store.start(2);
+    store.run(1500);
+    assert!(store.space(2).used_percent() <= 90, "{:?}", store.counts());
+}
+
+#[test]
+fn a_paused_copy_stays_paused_across_a_restart_but_not_without_measurements() {
+    let mut store = store_with("----", 15 * GIB);
+    store.storage(4).copy_rate = GIB;
+    store.fill(4, 80);
+    reassign(&mut store, &[4, 2, 3]);
+    store.run(30);
+    let space = store.space(4);
+    restart(&mut store, 4, Measuring::Works);
+    assert_eq!(store.space(4), space);
+
+    store.storage(4).measuring = Measuring::Fails;
+    store.run(50);
+    store.expect("+4 2 3 -1");
+    store.run(25);
+    store.expect("4 2 3");
+}
+
+#[test]
+fn the_size_of_a_partition_is_unknown_again_when_its_leader_is_silent() {
+    let mut store = Store::new("----");
+    store.create("t", &[ON_FIRST_THREE; 20], 0);
+    (1..=3).for_each(|id| store.storage(id).measuring = Measuring::Fails);
+    store.storage(4).copy_rate = 0;
+    store.run(65);
+    store.drain(1);
+    store.run(10);
+    assert_eq!(store.count(4), 2);
+}
+
+#[test]
 fn a_partition_with_one_replica_in_sync_needs_only_one_reserve() {
     let mut store = Store::new("----");
     store.create("t", &[&[1, 2][..]; 12], MIB);

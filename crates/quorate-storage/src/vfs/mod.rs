@@ -19,9 +19,9 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 
+#[cfg(feature = "write")]
 pub use mem::{Crash, MemVfs};
 pub use os::OsVfs;
-#[cfg(feature = "write")]
 pub use quorate_types::DiskSpace;
 
 /// How to open a file.

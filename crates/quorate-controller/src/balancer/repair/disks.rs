@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_metadata::{MetadataImage, NodeList, PartitionId};
+use quorate_metadata::{BrokerRegistration, MetadataImage, NodeList, Partition, PartitionId};
 use quorate_protocol::extensions::DiskReport;
 use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{MonoTime, NodeId, Offset, TopicId};
@@ -66,6 +66,7 @@ pub(super) enum DiskState {
 /// The input of one plan.
 #[derive(Debug)]
 pub(super) struct Disks {
+    image: MetadataImage,
     reported: ReportedDisks,
     recent: RecentChanges,
     now: MonoTime,
@@ -173,8 +174,13 @@ impl RecentChanges {
 }
 
 impl Disks {
-    pub(super) fn new(reported: &ReportedDisks, recent: &RecentChanges, now: MonoTime) -> Disks {
-        Disks { reported: reported.clone(), recent: recent.clone(), now }
+    pub(super) fn new(
+        image: &MetadataImage,
+        reported: &ReportedDisks,
+        recent: &RecentChanges,
+        now: MonoTime,
+    ) -> Disks {
+        Disks { image: image.clone(), reported: reported.clone(), recent: recent.clone(), now }
     }
 
     pub(super) fn state(&self, broker: NodeId) -> DiskState {
@@ -193,9 +199,12 @@ impl Disks {
         self.reported.get(broker, self.now)
     }
 
-    /// The size that the partition's leader has reported.
+    /// The size that a leader of the partition has reported. If the current leader is silent,
+    /// nothing corrects that size any more, so it does not count.
     pub(super) fn reported_size(&self, id: PartitionId) -> Option<u64> {
-        self.reported.size(id)
+        let size = self.reported.size(id)?;
+        let leader = self.image.topics().partition(id)?.leader;
+        leader.is_none_or(|leader| self.state(leader) != DiskState::Silent).then_some(size)
     }
 
     /// The size of a copy at the measurement of its receiver, or 0 if that is not known.
@@ -207,23 +216,56 @@ impl Disks {
     /// The room that a new replica of the partition needs at least.
     pub(super) fn needed_bytes(&self, id: PartitionId) -> u64 {
         let taken_back = self.recent.taken_back.get(&id).map(|(bytes, _)| *bytes);
-        self.reported.size(id).max(taken_back).unwrap_or(0)
+        self.reported_size(id).max(taken_back).unwrap_or(0)
     }
 
     /// For each broker, the bytes that its copies have added since its measurement, or will add.
-    pub(super) fn unmeasured_bytes(&self, image: &MetadataImage) -> BTreeMap<NodeId, u64> {
+    pub(super) fn unmeasured_bytes(&self) -> BTreeMap<NodeId, u64> {
         let rest = |id, broker| self.needed_bytes(id).saturating_sub(self.copied_bytes(id, broker));
-        self.recent.adding.sum(|id, broker| has_replica(image, id, broker), rest)
+        self.recent.adding.sum(|id, broker| self.has_replica(id, broker), rest)
     }
 
     /// For each broker, the bytes that it has removed since its measurement, or will remove.
-    pub(super) fn leaving_bytes(&self, image: &MetadataImage) -> BTreeMap<NodeId, u64> {
+    pub(super) fn leaving_bytes(&self) -> BTreeMap<NodeId, u64> {
         self.recent
             .removing
-            .sum(|id, broker| !has_replica(image, id, broker), |id, _| self.needed_bytes(id))
+            .sum(|id, broker| !self.has_replica(id, broker), |id, _| self.needed_bytes(id))
     }
-}
 
-fn has_replica(image: &MetadataImage, id: PartitionId, broker: NodeId) -> bool {
-    image.topics().partition(id).is_some_and(|partition| partition.has_replica(broker))
+    /// For each broker, the most that it must still fetch for the replicas that it has outside the
+    /// ISR, apart from its copies. A broker with a new disk reports all that as free.
+    pub(super) fn catch_up_bytes(&self) -> BTreeMap<NodeId, u64> {
+        let topics = self.image.topics();
+        let mut copy_counts = BTreeMap::<NodeId, usize>::new();
+        for (_, partition) in topics.reassigning() {
+            for copy in partition.adding.iter().filter(|node| !partition.is_in_isr(**node)) {
+                *copy_counts.entry(*copy).or_default() += 1;
+            }
+        }
+
+        let catching_up = self.image.brokers().filter(|broker| {
+            let counts = topics.broker_counts(broker.id);
+            broker.is_active()
+                && counts.replicas > counts.isr_members + copy_counts.get(&broker.id).unwrap_or(&0)
+        });
+        catching_up.map(|broker| (broker.id, self.bytes_outside_isrs(broker))).collect()
+    }
+
+    fn bytes_outside_isrs(&self, broker: &BrokerRegistration) -> u64 {
+        let fetches = |partition: &Partition| {
+            partition.leader.is_some()
+                && !partition.is_in_isr(broker.id)
+                && !partition.adding.contains(&broker.id)
+                && partition
+                    .directory(broker.id)
+                    .is_some_and(|directory| broker.has_online_dir(directory))
+        };
+        let replicas =
+            self.image.topics().replicas_on(broker.id).filter(|(_, partition)| fetches(partition));
+        replicas.map(|(id, _)| self.needed_bytes(id)).fold(0, u64::saturating_add)
+    }
+
+    fn has_replica(&self, id: PartitionId, broker: NodeId) -> bool {
+        self.image.topics().partition(id).is_some_and(|partition| partition.has_replica(broker))
+    }
 }

@@ -121,7 +121,8 @@ impl DownClocks {
             let down = if image.is_dead(id) { down.max(delay) } else { down };
             self.clocks.insert(id, BrokerClocks { down, out_of_sync: Duration::ZERO });
 
-            if down >= delay {
+            // The clock may have expired before the broker's last return, and so before the outage.
+            if down >= delay && (image.is_dead(id) || !brokers.outage.contains(&id)) {
                 brokers.dead.insert(id);
             } else if counts(&id) && !has_outage {
                 brokers.countdowns.insert(id, delay - down);

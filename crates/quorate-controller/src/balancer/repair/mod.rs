@@ -327,11 +327,11 @@ fn repair_if_due(
     }
 
     let input = RepairInput {
+        disks: Disks::new(&image, reported, &repair.recent, now),
         image,
         now,
         settings: settings.clone(),
         brokers: repair.brokers.clone(),
-        disks: Disks::new(reported, &repair.recent, now),
         copies: repair.copies.clone(),
         ended: std::mem::take(&mut repair.ended),
         sample_position: repair.sample_position,

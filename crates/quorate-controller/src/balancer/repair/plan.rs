@@ -318,7 +318,11 @@ fn plan_replacement(
                 return Err(WaitReason::NoReport.into());
             }
             Ok(to) => {
-                return receivers.reserve(to, demand).map(|()| Action::Replace { from, to, reason });
+                return receivers.reserve(to, demand).map(|()| Action::Replace {
+                    from,
+                    to,
+                    reason,
+                });
             }
             Err(wait) if input.is_leaving(partition, from) => refusal = Some(wait),
 

@@ -147,7 +147,7 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
     /// Step 1. Returns whether a replica moves, or waits for its receiver.
     fn relieve_full_brokers(&mut self) -> bool {
         let input = self.input;
-        let leaving_bytes = input.disks.leaving_bytes(&input.image);
+        let leaving_bytes = input.disks.leaving_bytes();
 
         let mut is_relieving = false;
         for broker in input.image.brokers().filter(|broker| broker.directories.len() <= 1) {

@@ -12,6 +12,9 @@
 //! 4. **Only brokers that report their disks receive replicas that need no repair.** A move for a
 //!    better layout must leave three reserves free, or a partition whose size swings would keep
 //!    moving between a broker that is being filled and one that is being relieved.
+//! 5. **A broker that is catching up keeps room for its own replicas.** It may have a new disk, and
+//!    nothing pauses these replicas. After a mere restart it needs almost nothing, so it counts as
+//!    busy at first, and as lacking room only after the repair's delay.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -51,6 +54,10 @@ struct Room {
     /// The bytes that will be free when all copies have ended.
     free: u64,
     reserve: u64,
+    /// The most that the broker needs for its own replicas that are catching up.
+    catch_up: u64,
+    /// Whether it has been catching up for the repair's delay.
+    is_lagging: bool,
 }
 
 /// What the copy of one replica needs of its receiver.
@@ -99,8 +106,12 @@ impl Demand {
 }
 
 impl Receiver<'_> {
-    /// Rules 3 and 4.
+    /// Rules 3 to 5.
     fn has_room(&self, demand: Demand) -> bool {
+        self.fits(demand, self.room.is_some_and(|room| room.is_lagging))
+    }
+
+    fn fits(&self, demand: Demand, counts_catch_up: bool) -> bool {
         let (half_reserves, needs_report) = match demand.purpose {
             Purpose::LastReplica => (2, false),
             Purpose::Repair => (3, false),
@@ -111,7 +122,8 @@ impl Receiver<'_> {
             return false;
         }
 
-        self.room.is_none_or(|Room { free, reserve }| {
+        self.room.is_none_or(|Room { free, reserve, catch_up, .. }| {
+            let free = if counts_catch_up { free.saturating_sub(catch_up) } else { free };
             free >= demand.bytes.saturating_add(reserve.saturating_mul(half_reserves) / 2)
         })
     }
@@ -123,7 +135,8 @@ impl Receiver<'_> {
         } else if self.disk_state == DiskState::Awaited {
             Some(WaitReason::NoReport)
         } else {
-            (self.free_parts < demand.slot_parts).then_some(WaitReason::ReceiverBusy)
+            let is_busy = self.free_parts < demand.slot_parts || !self.fits(demand, true);
+            is_busy.then_some(WaitReason::ReceiverBusy)
         }
     }
 }
@@ -131,7 +144,8 @@ impl Receiver<'_> {
 impl<'a> Receivers<'a> {
     pub(super) fn new(input: &'a RepairInput, copies: &Copies, rules: Rules<'a>) -> Receivers<'a> {
         let RepairInput { image, settings, brokers, disks, .. } = input;
-        let unmeasured = disks.unmeasured_bytes(image);
+        let unmeasured = disks.unmeasured_bytes();
+        let catch_up = disks.catch_up_bytes();
 
         let receiver = |registration: &'a BrokerRegistration| {
             let id = registration.id;
@@ -140,6 +154,8 @@ impl<'a> Receivers<'a> {
             let room = guarded.map(|disk| Room {
                 free: disk.space.available_bytes.saturating_sub(*unmeasured.get(&id).unwrap_or(&0)),
                 reserve: settings.disk_reserve(disk.space),
+                catch_up: catch_up.get(&id).copied().unwrap_or(0),
+                is_lagging: brokers.lagging.contains(&id),
             });
 
             let receiver = Receiver {
