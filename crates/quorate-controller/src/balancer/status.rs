@@ -116,6 +116,8 @@ pub struct RebalanceStatus {
     pub stalled_count: usize,
     /// The first few of them, each with the name of its partition and its receiver.
     pub stalled_examples: Vec<(String, NodeId)>,
+    /// A topic for which the placer has panicked in the last plan, and the message of the panic.
+    pub placer_failure: Option<String>,
 }
 
 impl RebalanceStatus {
@@ -136,6 +138,12 @@ impl RebalanceStatus {
                 "{} move(s) have not grown for the repair's timeout, such as {name} to broker {receiver}. If \
                  that broker does not work, `quorate brokers drain {receiver}` ends its moves.",
                 self.stalled_count
+            ));
+        }
+        if let Some(failure) = &self.placer_failure {
+            let details = if shows_names { format!(" ({failure})") } else { String::new() };
+            notes.push(format!(
+                "The rebalancing skips a topic, because the placer has a bug{details}."
             ));
         }
         notes

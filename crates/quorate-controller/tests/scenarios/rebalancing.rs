@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use quorate_controller::ControllerConfig;
+use quorate_controller::{ControllerConfig, Plugins};
 use quorate_metadata::balancing::{LABELS_CONFIG, REBALANCE_CONFIG, WEIGHT_CONFIG};
 use quorate_placement::LabelPlacer;
 use quorate_placement::balancer::MoveReason;
@@ -13,6 +13,7 @@ use quorate_types::{ErrorCode, NodeId, Rng, Uuid};
 use crate::cluster::{TestController, placed_topic, topic_config};
 use crate::marks::set_broker_config;
 use crate::reassignment::reassign_partition;
+use crate::repair::WithRules;
 use crate::store::{GIB, MIB, Measuring, Store, UNTIL_DEAD};
 
 /// Brokers in these racks, and the topic `t` with 120 partitions of three replicas.
@@ -322,6 +323,86 @@ fn an_operators_move_onto_a_full_broker_is_taken_back() {
 }
 
 #[test]
+fn a_broker_that_only_a_copy_has_filled_keeps_its_own_replicas() {
+    let mut store = store_with_large_replicas("---");
+    store.create("own", &[&[2][..]; 10], 8 * GIB);
+    store.resize("t", 4 * GIB);
+    store.set("replace.after.ms", "3600000");
+    store.storage(2).copy_rate = GIB / 2;
+    store.fill(2, 89);
+    store.run(5);
+    assert_eq!(reassign_partition(&mut store.cluster, "t", Some(&[2])), ErrorCode::None);
+    store.run(30);
+    assert_eq!((store.counts(), store.replicas("own").contains('3')), (vec![20, 30, 20], false));
+}
+
+#[test]
+fn a_relief_without_another_receiver_ends_when_its_receiver_dies() {
+    let mut store = rebalancing_store("--");
+    store.create("t", &[&[1]], 20 * GIB);
+    store.storage(2).copy_rate = 0;
+    store.fill(1, 95);
+    store.run(10);
+    assert!(store.cluster.partition("t", 0).is_reassigning());
+
+    store.kill(2);
+    store.run(UNTIL_DEAD + 10);
+    store.expect("1");
+}
+
+#[test]
+fn partitions_of_unknown_size_do_not_fill_a_small_broker_again_and_again() {
+    let mut store = rebalancing_store("-");
+    store.storage(1).measuring = Measuring::Unsupported;
+    store.kill(1);
+    store.start(1);
+    store.create("t", &[&[1][..]; 3], 20 * GIB);
+    let small = store.add_node('-', &[10 * GIB]);
+    store.storage(small).copy_rate = GIB / 4;
+
+    store.run(600);
+    let copy_count = store.copy_count;
+    store.run(3600);
+    assert!(copy_count > 0);
+    assert_eq!((store.copy_count, store.count(small)), (copy_count, 0));
+}
+
+#[test]
+fn a_light_broker_does_not_keep_its_group_from_being_filled() {
+    let mut store = rebalancing_store(&"-".repeat(40));
+    store.cluster.create_topic(placed_topic("t", 120, 3));
+    store.resize("t", MIB);
+    let light = join(&mut store, '-');
+    store.run(5);
+    configure(&mut store, light, WEIGHT_CONFIG, "1");
+    let new = join(&mut store, '-');
+    store.run_until_at_rest();
+    assert_eq!((store.count(light), store.count(new)), (0, 8));
+}
+
+#[test]
+fn a_panic_of_the_placer_is_reported_and_stops_only_its_topic() {
+    let mut store =
+        Store::with_plugins(Plugins::default().with_placer(WithRules(|topic, replicas| {
+            assert!(
+                topic.name() != "broken" || replicas.iter().all(|broker| broker.id.0 == 1),
+                "a bug"
+            );
+            Some(true)
+        })));
+    store.set("rebalance.enable", "true");
+    join(&mut store, '-');
+    store.run(5);
+    store.create("broken", &[&[1][..]; 10], MIB);
+    store.create("t", &[&[1][..]; 4], MIB);
+    join(&mut store, '-');
+    store.run_until_at_rest();
+
+    assert_eq!(store.counts(), [10, 4]);
+    assert!(notes(&store).contains("for broken, it panicked"), "{}", notes(&store));
+}
+
+#[test]
 fn random_histories_come_to_rest_spread_over_the_racks() {
     for seed in 1..=4 {
         let mut rng = Rng::new(seed);
@@ -350,15 +431,28 @@ fn random_histories_come_to_rest_spread_over_the_racks() {
     }
 }
 
-/// Sends a heartbeat of each broker, with the sizes of the `led` partitions.
-fn report_disks(cluster: &mut TestController, brokers: i32, led: &[TopicSizes]) {
+/// The sizes of the partitions that a broker leads, which are all empty.
+fn led_sizes(cluster: &TestController, broker: NodeId) -> Vec<TopicSizes> {
+    let replicas = cluster.image().topics().replicas_on(broker);
+    let led = replicas.filter(|(_, partition)| partition.leader == Some(broker));
+    led.map(|(id, _)| TopicSizes {
+        topic_id: id.topic.0,
+        partitions: vec![ReplicaSize { index: id.index, ..Default::default() }],
+        ..Default::default()
+    })
+    .collect()
+}
+
+/// Sends a heartbeat of each broker.
+fn report_disks(cluster: &mut TestController, brokers: i32, has_sizes: bool) {
     for broker in 1..=brokers {
+        let led = if has_sizes { led_sizes(cluster, NodeId(broker)) } else { Vec::new() };
         let metadata_end = cluster.node.end().0;
         let report = DiskReport {
             total_bytes: 1 << 40,
             free_bytes: 1 << 39,
             metadata_end,
-            led: led.to_vec(),
+            led,
             ..Default::default()
         };
         let mut request = cluster.heartbeat_request(broker);
@@ -394,9 +488,7 @@ fn one_wrong_partition_among_a_million_is_found_at_little_cost() {
 
         // All its replicas are in the first rack. The test cancels its move, and so measures a
         // whole round of the sample.
-        let wrong = cluster.create_assigned_topic("wrong", &[&[1, 7, 13]]);
-        let partitions = vec![ReplicaSize::default()];
-        let led = [TopicSizes { topic_id: wrong.0, partitions, ..Default::default() }];
+        cluster.create_assigned_topic("wrong", &[&[1, 7, 13]]);
 
         let began = cluster.node.now();
         let mut busy = Duration::ZERO;
@@ -404,7 +496,7 @@ fn one_wrong_partition_among_a_million_is_found_at_little_cost() {
         let mut found_at = vec![began];
         for tick in 0.. {
             if tick % 2000 == 0 {
-                report_disks(&mut cluster, 300, &led);
+                report_disks(&mut cluster, 300, tick <= 2000);
             }
 
             let step = Instant::now();

@@ -951,7 +951,7 @@ fn a_slow_plan_is_reported_once_and_still_used() {
 }
 
 /// A placer with these rules.
-struct WithRules(fn(&dyn TopicDescriber, &[&UsableBroker]) -> Option<bool>);
+pub struct WithRules(pub fn(&dyn TopicDescriber, &[&UsableBroker]) -> Option<bool>);
 
 impl ReplicaPlacer for WithRules {
     fn place(

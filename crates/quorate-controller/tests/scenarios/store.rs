@@ -12,7 +12,7 @@ use quorate_broker::replicas::{
 };
 use quorate_broker::{Broker, BrokerInput, BrokerOutput};
 use quorate_controller::__private::bootstrap_records;
-use quorate_controller::{BalancerEvent, BalancerStatus, ControllerCommand, WaitReason};
+use quorate_controller::{BalancerEvent, BalancerStatus, ControllerCommand, Plugins, WaitReason};
 use quorate_metadata::balancing::MARK_CONFIG;
 use quorate_metadata::{MetadataVersion, Partition, PartitionId};
 use quorate_types::{DirectoryId, DiskSpace, ErrorCode, IncarnationId, NodeId, Offset};
@@ -161,7 +161,12 @@ impl ReplicaStorage for Storage {
 impl Store {
     /// A controller whose repair has a delay of a minute, without brokers.
     pub fn empty() -> Store {
+        Store::with_plugins(Plugins::default())
+    }
+
+    pub fn with_plugins(plugins: Plugins) -> Store {
         let cluster = TestController::with_config(|config| {
+            config.plugins = plugins;
             config.bootstrap_records = Some(bootstrap_records(MetadataVersion::LATEST));
             config.replace_after = Some(Duration::from_secs(60));
         });

@@ -141,7 +141,8 @@ fn empty_brokers_note(image: &MetadataImage) -> Option<String> {
     let settings = image.balancer_settings();
     let remedy = match settings.replace_after {
         Some(delay) if settings.is_rebalancing() => format!(
-            "The controller fills a broker that reports its disk and has run for {}, as far as the placer allows",
+            "The controller fills a broker that reports its disk and has run for {}, as far as the placer allows, \
+             and while three reserves remain free",
             format_duration(delay)
         ),
         Some(_) => format!("To fill them, run `quorate rebalance`, or set {REBALANCE_CONFIG}"),

@@ -141,7 +141,6 @@ impl RecentChanges {
 
         self.adding.forget_measured(reported, now);
         self.removing.forget_measured(reported, now);
-        self.taken_back.retain(|_, (_, time)| now.since(*time) < TAKE_BACK_MEMORY);
     }
 
     pub(super) fn on_partition_changed(
@@ -165,11 +164,17 @@ impl RecentChanges {
     pub(super) fn on_topic_removed(&mut self, topic: TopicId) {
         self.adding.forget_topic(topic);
         self.removing.forget_topic(topic);
+        self.taken_back.retain(|id, _| id.topic != topic);
     }
 
     pub(super) fn on_taken_back(&mut self, id: PartitionId, bytes: u64, now: MonoTime) {
-        let earlier = self.taken_back.get(&id).map_or(0, |(bytes, _)| *bytes);
+        let earlier = self.taken_back_bytes(id, now).unwrap_or(0);
         self.taken_back.insert(id, (bytes.max(earlier), now));
+    }
+
+    fn taken_back_bytes(&self, id: PartitionId, now: MonoTime) -> Option<u64> {
+        let (bytes, time) = self.taken_back.get(&id)?;
+        (now.since(*time) < TAKE_BACK_MEMORY).then_some(*bytes)
     }
 }
 
@@ -215,8 +220,13 @@ impl Disks {
 
     /// The room that a new replica of the partition needs at least.
     pub(super) fn needed_bytes(&self, id: PartitionId) -> u64 {
-        let taken_back = self.recent.taken_back.get(&id).map(|(bytes, _)| *bytes);
-        self.reported_size(id).max(taken_back).unwrap_or(0)
+        self.reported_size(id).max(self.recent.taken_back_bytes(id, self.now)).unwrap_or(0)
+    }
+
+    /// Whether a copy of the partition has ever filled a disk, and its size is still unknown. Only
+    /// a repair is worth another attempt.
+    pub(super) fn may_overflow_again(&self, id: PartitionId) -> bool {
+        self.recent.taken_back.contains_key(&id) && self.reported_size(id).is_none()
     }
 
     /// For each broker, the bytes that its copies have added since its measurement, or will add.

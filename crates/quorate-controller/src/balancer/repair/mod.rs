@@ -274,7 +274,10 @@ fn take_plan(proposal: &mut Proposal<'_>) -> Result<Vec<PlannedChange>, EarlyRet
     if let Some(event) = BalancerEvent::for_stalls(&image, &plan.copies.new_stalls) {
         state.push_event(event);
     }
-    state.status.repair.rebalancing = describe_rebalancing(&image, &plan.copies);
+    state.status.repair.rebalancing = RebalanceStatus {
+        placer_failure: plan.placer_failure,
+        ..describe_rebalancing(&image, &plan.copies)
+    };
 
     state.repair.copies = Arc::new(plan.copies);
     state.repair.sample_position = plan.sample_position;

@@ -48,6 +48,8 @@ pub(super) struct RepairPlan {
     pub offline_replicas: usize,
     pub remaining_bytes: u64,
     pub sample_position: u64,
+    /// A panic of the placer during the rebalancing.
+    pub placer_failure: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -309,7 +311,8 @@ fn plan_replacement(
 
     let mut refusal = None;
     for &from in replicas {
-        if let Some(to) = receivers.choose_removed(topic, partition, from) {
+        // A full broker would give the replica up again.
+        if let Some(to) = receivers.choose_removed(topic, partition, from, false) {
             return Ok(Action::Replace { from, to, reason });
         }
 
@@ -332,6 +335,14 @@ fn plan_replacement(
                 refusal.get_or_insert(Wait { reason: WaitReason::SlowCopy, details });
             }
         }
+    }
+
+    // A relief that cannot go on must not block a drain, or the repair of another replica.
+    if partition.replicas.iter().any(|node| input.is_leaving(partition, *node))
+        && let Some(&from) = replicas.first()
+        && let Some(to) = receivers.choose_removed(topic, partition, from, true)
+    {
+        return Ok(Action::Replace { from, to, reason });
     }
     Err(refusal.unwrap_or(WaitReason::NoReceiver.into()))
 }

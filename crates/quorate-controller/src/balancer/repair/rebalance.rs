@@ -31,29 +31,29 @@
 //!   cluster.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_metadata::{Partition, PartitionId};
 use quorate_placement::TopicDescriber;
 use quorate_placement::balancer::MoveReason;
-use quorate_types::{NodeId, catch_panic};
+use quorate_types::{NodeId, Rng, TopicId, catch_panic};
 
 use super::disks::DiskState;
 use super::plan::{Action, MAX_CHANGES, PlannedChange, RepairInput, RepairPlan};
 use super::receivers::{Demand, Purpose, Receivers, best_target};
 use super::sample::Sample;
-use crate::balancer::plan::PlanContext;
+use crate::balancer::plan::{PlanContext, shorten};
 
 /// The most partitions that one plan looks at.
 const MAX_SAMPLE: usize = 4096;
 
-/// The most layouts that each of the steps 2 and 3 evaluates in one plan.
+/// About the most layouts that each step evaluates in vain in one plan.
 const MAX_EVALUATIONS: usize = 30_000;
 
 /// Among more receivers than this, only the least loaded of those with the same rack and labels is
-/// tried for a partition.
-const MAX_UNGROUPED_RECEIVERS: usize = 32;
+/// tried for a partition. One plan tries no more groups than this either.
+const MAX_GROUPS: usize = 32;
 
 /// Adds moves to a plan.
 pub(super) struct Rebalancer<'a, 'b> {
@@ -66,6 +66,10 @@ pub(super) struct Rebalancer<'a, 'b> {
     /// least loaded broker of each group comes first.
     groups: Vec<Vec<NodeId>>,
     evaluations: usize,
+    /// The topics for which the placer has panicked.
+    failed_topics: BTreeSet<TopicId>,
+    /// Chooses what a plan tries if it cannot try everything, so that later plans try the rest.
+    rng: Rng,
 }
 
 /// The replicas of a broker when all moves have ended.
@@ -130,7 +134,17 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
         for source in image.topics().reassigning().flat_map(|(_, partition)| partition.removing) {
             loads.entry(source).and_modify(|load| load.replicas -= 1);
         }
-        Rebalancer { context, input, receivers, plan, loads, groups: Vec::new(), evaluations: 0 }
+        Rebalancer {
+            context,
+            input,
+            receivers,
+            plan,
+            loads,
+            groups: Vec::new(),
+            evaluations: 0,
+            failed_topics: BTreeSet::new(),
+            rng: Rng::new(input.now.0),
+        }
     }
 
     pub(super) fn add_moves(mut self) {
@@ -146,38 +160,35 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
 
     /// Step 1. Returns whether a replica moves, or waits for its receiver.
     fn relieve_full_brokers(&mut self) -> bool {
-        let input = self.input;
-        let leaving_bytes = input.disks.leaving_bytes();
+        let full = full_brokers(self.input);
+
+        // Each attempt asks the placer about all brokers, and a repair waits for this plan.
+        let max_failures = (MAX_EVALUATIONS / (self.loads.len() * full.len()).max(1)).max(2);
 
         let mut is_relieving = false;
-        for broker in input.image.brokers().filter(|broker| broker.directories.len() <= 1) {
-            let from = broker.id;
-            let disk = input
-                .disks
-                .measurement(from)
-                .filter(|_| input.disks.state(from) == DiskState::Measured);
-            let Some(space) = disk.map(|disk| disk.space) else {
-                continue;
-            };
+        for (from, used, mut excess) in full {
+            let mut replicas = large_replicas(self.input, from, used);
+            let fitting = replicas.partition_point(|(bytes, _)| self.receivers.can_relieve(*bytes));
+            replicas.truncate(fitting);
 
-            let soon_free =
-                space.available_bytes.saturating_add(*leaving_bytes.get(&from).unwrap_or(&0));
-            let mut excess = input.settings.disk_reserve(space).saturating_sub(soon_free);
-            if excess == 0 {
-                continue;
-            }
-
-            for (bytes, id) in
-                large_replicas(input, from, space.total_bytes - space.available_bytes)
+            let mut failures = 0;
+            while excess > 0
+                && failures < max_failures
+                && !self.is_plan_full()
+                && let Some((bytes, id)) = replicas.pop()
             {
-                if excess == 0 || self.is_plan_full() {
-                    break;
-                }
                 if self.try_partition(id, |this, topic, partition| {
                     this.relieve(topic, id, partition, from)
                 }) {
                     excess = excess.saturating_sub(bytes);
                     is_relieving = true;
+                    continue;
+                }
+
+                // The largest replicas may never be able to move.
+                failures += 1;
+                if failures == max_failures / 2 {
+                    self.rng.shuffle(&mut replicas);
                 }
             }
         }
@@ -215,12 +226,19 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
 
         let mut groups = BTreeMap::<_, Vec<NodeId>>::new();
         for &id in &qualified {
-            let own = (qualified.len() <= MAX_UNGROUPED_RECEIVERS).then_some(id);
+            let own = (qualified.len() <= MAX_GROUPS).then_some(id);
             let rack = image.broker(id).and_then(|broker| broker.rack.as_ref());
             groups.entry((own, rack, image.broker_settings(id).labels)).or_default().push(id);
         }
         self.groups = groups.into_values().collect();
         self.sort_groups();
+
+        // A label such as the host makes each broker a group. The least loaded ones always remain.
+        if self.groups.len() > MAX_GROUPS {
+            self.rng.shuffle(&mut self.groups[MAX_GROUPS / 2..]);
+            self.groups.truncate(MAX_GROUPS);
+            self.sort_groups();
+        }
     }
 
     fn sort_groups(&mut self) {
@@ -263,7 +281,7 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
         // Among equal replacements, the one that is best for the balance wins.
         let demand = Demand::new(self.input, id, Purpose::Balance);
         let mut replacements = Vec::new();
-        for to in self.candidates(partition, demand) {
+        for to in self.candidates(partition, demand, |_| true) {
             for &from in &partition.replicas {
                 let load = |id| self.loads.get(&id).map(|load| load.per_weight());
                 let loads = (load(to), Reverse(load(from)));
@@ -325,8 +343,7 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
         from: NodeId,
     ) -> bool {
         let demand = Demand::new(self.input, id, Purpose::Balance);
-        let mut candidates = self.candidates(partition, demand);
-        candidates.retain(|to| self.may_give(from, *to));
+        let candidates = self.candidates(partition, demand, |to| self.may_give(from, to));
         if candidates.is_empty() {
             return false;
         }
@@ -350,10 +367,16 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
             .is_some_and(|(from, to)| from.may_give_to(*to))
     }
 
-    /// The least loaded broker of each group that can take a replica of the partition now.
-    fn candidates(&self, partition: &Partition, demand: Demand) -> Vec<NodeId> {
-        let can_take =
-            |id: &NodeId| !partition.has_replica(*id) && self.receivers.accepts(*id, demand);
+    /// The least loaded suitable broker of each group that can take a replica of the partition now.
+    fn candidates(
+        &self,
+        partition: &Partition,
+        demand: Demand,
+        is_suitable: impl Fn(NodeId) -> bool,
+    ) -> Vec<NodeId> {
+        let can_take = |id: &NodeId| {
+            !partition.has_replica(*id) && is_suitable(*id) && self.receivers.accepts(*id, demand)
+        };
         self.groups.iter().filter_map(|group| group.iter().copied().find(can_take)).collect()
     }
 
@@ -400,6 +423,7 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
             || partition.is_reassigning()
             || partition.isr.len() < partition.replicas.len()
             || partition.replicas.iter().any(|node| input.is_leaving(&partition, *node))
+            || self.failed_topics.contains(&id.topic)
             || self.plan.changes.iter().any(|change| change.id == id)
         {
             return false;
@@ -407,7 +431,11 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
 
         // A placer that panics for one topic must not stop the moves of the other topics.
         let topic = self.context.describe_topic(&input.image, topic.name());
-        catch_panic(|| action(self, &topic, &partition)).unwrap_or(false)
+        catch_panic(|| action(self, &topic, &partition)).unwrap_or_else(|panic| {
+            self.failed_topics.insert(id.topic);
+            self.plan.placer_failure = Some(shorten(&format!("for {}, it {panic}", topic.name())));
+            false
+        })
     }
 
     /// The conditions that cost more, and so are checked only for a partition that should move.
@@ -415,6 +443,7 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
         let min_isr = topic.config(MIN_INSYNC_REPLICAS).and_then(|text| text.trim().parse().ok());
         partition.replicas.len() >= min_isr.unwrap_or(1)
             && !self.input.is_size_awaited(id, partition)
+            && !self.input.disks.may_overflow_again(id)
     }
 
     /// Returns whether the receiver can begin the copy now.
@@ -447,8 +476,29 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
     }
 }
 
+/// The brokers of step 1, each with its used bytes and the bytes that it must still give up.
+fn full_brokers(input: &RepairInput) -> Vec<(NodeId, u64, u64)> {
+    let leaving_bytes = input.disks.leaving_bytes();
+    let single = input.image.brokers().filter(|broker| broker.directories.len() <= 1);
+    let measured = single.filter(|broker| input.disks.state(broker.id) == DiskState::Measured);
+
+    let excess_of = |id: NodeId| {
+        let disk = input.disks.measurement(id)?;
+        let space = disk.space;
+
+        // Paused copies are taken back, which frees their bytes.
+        let paused = disk.copies.values().filter(|copy| copy.is_paused).map(|copy| copy.bytes);
+        let freed = paused.chain(leaving_bytes.get(&id).copied());
+        let soon_free = freed.fold(space.available_bytes, u64::saturating_add);
+
+        let excess = input.settings.disk_reserve(space).saturating_sub(soon_free);
+        (excess > 0).then_some((id, space.total_bytes - space.available_bytes, excess))
+    };
+    measured.filter_map(|broker| excess_of(broker.id)).collect()
+}
+
 /// The replicas of a broker whose moves would free a fair part of its `used` bytes, with their
-/// sizes, the largest first.
+/// sizes, the largest last.
 fn large_replicas(input: &RepairInput, broker: NodeId, used: u64) -> Vec<(u64, PartitionId)> {
     let topics = input.image.topics();
     let min_bytes = used / topics.broker_counts(broker).replicas.max(1) as u64 / 10;
@@ -456,6 +506,6 @@ fn large_replicas(input: &RepairInput, broker: NodeId, used: u64) -> Vec<(u64, P
         topics.replicas_on(broker).filter_map(|(id, _)| Some((input.disks.reported_size(id)?, id)));
 
     let mut replicas: Vec<_> = sized.filter(|(bytes, _)| *bytes >= min_bytes.max(1)).collect();
-    replicas.sort_unstable_by_key(|(bytes, id)| (Reverse(*bytes), *id));
+    replicas.sort_unstable_by_key(|(bytes, id)| (*bytes, Reverse(*id)));
     replicas
 }

@@ -175,12 +175,13 @@ impl<'a> Receivers<'a> {
     }
 
     /// A replica that the partition's reassignment is removing, and that can take the place of
-    /// `from` without a copy, because it is in sync. A full broker would give it up again.
+    /// `from` without a copy, because it is in sync.
     pub(super) fn choose_removed(
         &mut self,
         topic: &dyn TopicDescriber,
         partition: &Partition,
         from: NodeId,
+        may_be_full: bool,
     ) -> Option<NodeId> {
         let input = self.input;
         let current = partition.target_replicas();
@@ -188,7 +189,7 @@ impl<'a> Receivers<'a> {
         let in_sync = removed.filter(|node| {
             partition.is_in_isr(*node)
                 && !input.is_leaving(partition, *node)
-                && !input.is_relieved(*node)
+                && (may_be_full || !input.is_relieved(*node))
         });
         in_sync
             .min_by_key(|node| best_target(&mut self.rules, topic, &current, from, *node).1.count)
@@ -257,6 +258,12 @@ impl<'a> Receivers<'a> {
                 Err(Wait { reason: WaitReason::NoReceiver, details })
             }
         }
+    }
+
+    /// Whether any broker has the room to take so many bytes from a full broker.
+    pub(super) fn can_relieve(&self, bytes: u64) -> bool {
+        let demand = Demand { bytes, slot_parts: 0, purpose: Purpose::Relief };
+        self.brokers.values().any(|receiver| receiver.has_room(demand))
     }
 
     /// Lets a copy that the repair does not cover take its part of a slot.
