@@ -38,7 +38,9 @@ use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 /// 6. A member that has not reached the leader's log end for `replica.lag.time.max.ms` is removed
 ///    (KIP-16).
 /// 7. The high watermark also waits for a follower that may join and keeps up. Under steady load
-///    that follower would otherwise never reach the high watermark (KAFKA-4485, KAFKA-15021).
+///    that follower would otherwise never reach the high watermark (KAFKA-4485, KAFKA-15021). A
+///    fetch from before the follower was fenced or lagged does not show that it keeps up. Otherwise
+///    a follower that returns far behind would stop the commits until the next lag check.
 ///
 /// # Proposals
 /// | Proposal | Next | When |
@@ -90,6 +92,8 @@ pub struct PartitionIsr {
     isr: NodeList,
     proposal: Option<Proposal>,
     min_isr: usize,
+    /// The limit of the latest lag check.
+    max_lag: Duration,
     followers: Vec<Follower>,
     epoch_start: Offset,
     log_end: Offset,
@@ -121,6 +125,8 @@ struct Follower {
     /// Whether the follower is unfenced and not shutting down.
     is_active: bool,
     last_fetch: Option<Fetch>,
+    /// Whether the follower was fenced, or has begun to lag, since its last fetch.
+    has_dropped_out: bool,
     /// The last time at which the follower had the whole log of the leader.
     caught_up_at: Option<MonoTime>,
     /// Whether the follower has caught up within the maximum lag, and has been active since.
@@ -158,6 +164,7 @@ impl PartitionIsr {
             isr: partition.isr.clone(),
             proposal: None,
             min_isr,
+            max_lag: Duration::MAX,
             followers: Vec::new(),
             epoch_start: Offset::ZERO,
             log_end: Offset::ZERO,
@@ -299,7 +306,7 @@ impl PartitionIsr {
         }
 
         let fetch = Fetch { at: now, broker_epoch, offset, leader_log_end: self.log_end };
-        self.followers[index].record_fetch(fetch);
+        self.followers[index].record_fetch(fetch, self.max_lag);
 
         // Rules 4 and 5.
         let has_committed_records = offset >= self.high_watermark && offset >= self.epoch_start;
@@ -343,6 +350,7 @@ impl PartitionIsr {
             return;
         }
 
+        self.max_lag = max_lag;
         let mut isr = self.isr.clone();
         for follower in &mut self.followers {
             // A member with the whole log does not lag, however long ago it has fetched. A member
@@ -354,6 +362,8 @@ impl PartitionIsr {
             }
 
             if follower.caught_up_at.is_none_or(|at| now.since(at) > max_lag) {
+                // A follower that is still catching up needs its last fetch to show that it has.
+                follower.has_dropped_out |= follower.is_keeping_up;
                 follower.is_keeping_up = false;
                 isr.retain(|member| *member != follower.id);
             }
@@ -390,6 +400,7 @@ impl PartitionIsr {
             let broker = image.broker(follower.id);
             follower.registered_epoch = broker.map(|broker| broker.epoch);
             follower.is_active = broker.is_some_and(|broker| broker.is_active());
+            follower.has_dropped_out |= !follower.is_active;
             follower.is_keeping_up &= follower.is_active;
         }
         self.leader_broker_epoch = image.broker(self.leader).map(|broker| broker.epoch);
@@ -534,6 +545,7 @@ impl Follower {
             registered_epoch: None,
             is_active: false,
             last_fetch: None,
+            has_dropped_out: false,
             caught_up_at: None,
             is_keeping_up: false,
         }
@@ -551,10 +563,16 @@ impl Follower {
         self.is_active && self.last_fetch.is_some_and(is_of_registered_process)
     }
 
-    fn record_fetch(&mut self, fetch: Fetch) {
+    fn record_fetch(&mut self, fetch: Fetch, max_lag: Duration) {
+        // Rule 7. A fetch from before an outage says nothing about the follower's lag now.
+        let has_dropped_out = std::mem::take(&mut self.has_dropped_out);
+        let previous = self.last_fetch.replace(fetch).filter(|previous| {
+            let is_same_process = previous.broker_epoch == fetch.broker_epoch;
+            is_same_process && !has_dropped_out && fetch.at.since(previous.at) <= max_lag
+        });
+
         // Under steady load the log grows between any two fetches. A follower that has what the
         // leader had at its previous fetch was caught up at that time.
-        let previous = self.last_fetch.replace(fetch);
         let reached = |earlier: &Fetch| fetch.offset >= earlier.leader_log_end;
         if let Some(earlier) = Some(fetch).filter(reached).or(previous.filter(reached)) {
             self.caught_up_at = self.caught_up_at.max(Some(earlier.at));

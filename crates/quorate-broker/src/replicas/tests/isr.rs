@@ -189,6 +189,53 @@ fn a_follower_joins_under_steady_load() {
 }
 
 #[test]
+fn a_follower_that_returns_far_behind_delays_no_commit_and_joins_under_steady_load() {
+    let outages: [fn(&mut Leader); 5] = [
+        |leader| (1..=240).for_each(|check| leader.advance_to(check * 15_000)),
+        // The lag check has not run since the fetch became too old.
+        |leader| [29_000, 31_000].into_iter().for_each(|millis| leader.advance_to(millis)),
+        |leader| {
+            leader.change_metadata(|log| log.change_registration(2, 1, 0));
+            leader.change_metadata(|log| log.unfence_broker(2));
+        },
+        |leader| {
+            leader.change_metadata(|log| {
+                log.change_registration(2, 1, 0).add_broker(2).unfence_broker(2)
+            })
+        },
+        // Its last fetch is within the lag time, but it was found to lag after that fetch.
+        |leader| {
+            leader.fetch(2, 10);
+            leader.append(20);
+            leader.advance_to(20_000);
+            leader.fetch(2, 10);
+            leader.advance_to(35_000);
+        },
+    ];
+    for (number, outage) in outages.into_iter().enumerate() {
+        let mut leader = Leader::new(&[1]);
+        leader.advance_to(0);
+        leader.append(10);
+        leader.fetch(2, 0);
+        outage(&mut leader);
+        if !leader.take_changes().is_empty() {
+            leader.respond(Err(ErrorCode::IneligibleReplica));
+        }
+        leader.append(1_000_000);
+
+        leader.fetch(2, 20);
+        leader.append(1_000_001);
+        assert_eq!(leader.high_watermark(), 1_000_001, "outage {number}");
+
+        for end in 1_000_002..=1_000_004 {
+            leader.append(end);
+            leader.fetch(2, end - 1);
+        }
+        assert_eq!(leader.take_proposed(), [1, 2], "outage {number}");
+    }
+}
+
+#[test]
 fn a_follower_is_proposed_once_with_the_known_broker_epochs() {
     let mut leader = Leader::new(&[1, 2]);
     let epoch = leader.broker_epoch(3);
