@@ -3,6 +3,8 @@
 //!
 //! `cargo run -p quorate-examples --no-default-features --example hot_placer`
 
+use std::collections::BTreeSet;
+
 use quorate::controller::{ConfigKey, ConfigType, Plugins};
 use quorate::placement::conformance::{PlacerProperty, PlacerSuite};
 use quorate::placement::{
@@ -134,6 +136,24 @@ fn suite() -> PlacerSuite {
         .label_within_rack("host", &["a", "b", "c"])
 }
 
+/// States each rule once more, to find a mistake that `place` and `check_rules` share.
+fn suite_with_own_properties() -> PlacerSuite {
+    suite()
+        .property("hot topics are on NVMe", |placement| {
+            let mut replicas = placement.partitions.iter().flatten();
+            let other = replicas.find(|broker| broker.label("disk") != Some("nvme"))?;
+            Some(format!("broker {} has no NVMe disk", other.id))
+        })
+        .property("no host has two replicas", |placement| {
+            let shared = placement.partitions.iter().find(|replicas| {
+                let hosts = replicas.iter().filter_map(|broker| broker.label("host"));
+                let hosts: Vec<_> = hosts.collect();
+                BTreeSet::from_iter(&hosts).len() < hosts.len()
+            })?;
+            Some(format!("two of {shared:?} are on one host"))
+        })
+}
+
 fn check_broken_variants() {
     for broken in [IGNORES_DISKS, IGNORES_HOSTS] {
         let violation = suite().required_only().check(&broken).unwrap_err();
@@ -147,7 +167,7 @@ fn main() -> anyhow::Result<()> {
     check_broken_variants();
 
     println!("Checking the placer on generated clusters.");
-    suite().check(plugins().placer())?;
+    suite_with_own_properties().check(plugins().placer())?;
     println!("The placer has all properties.");
     Ok(())
 }

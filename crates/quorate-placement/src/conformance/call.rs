@@ -68,6 +68,9 @@ impl PlacerCall<'_> {
             (PlacerProperty::JustifiedRefusal, Err(error), _) if is_possible => {
                 self.check_refusal(error)
             }
+            (PlacerProperty::FixableViolations, ..) if is_possible => {
+                self.check_fixable_violations()
+            }
             (_, Ok(placed), Some(Ok(()))) => self.check_valid_result(suite, property, placed),
             (.., Some(Err(violation))) if violation.property == property => Err(violation.clone()),
             _ => Ok(()),
@@ -144,6 +147,7 @@ impl PlacerCall<'_> {
 
         match property {
             PlacerProperty::ObeysRules => self.check_obeys_rules(partitions),
+            PlacerProperty::StrictRules => self.check_strict_rules(partitions),
             PlacerProperty::RackSpread | PlacerProperty::UnfencedFirst => {
                 // The full check looks at all brokers. Most partitions are plainly right or repeat
                 // an earlier one, and need none.

@@ -443,6 +443,8 @@ macro_rules! placer_tests {
             deterministic Deterministic,
             custom_properties Custom,
             justified_refusal JustifiedRefusal,
+            strict_rules StrictRules,
+            fixable_violations FixableViolations,
             rack_spread RackSpread,
             unfenced_first UnfencedFirst,
             linear_cost LinearCost,

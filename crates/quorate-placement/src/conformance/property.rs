@@ -47,6 +47,17 @@ pub enum PlacerProperty {
     /// Recommended: the placer refuses only if every placement violates its rules. Otherwise the
     /// placer has a rule that it does not declare, and that the planner will break.
     JustifiedRefusal,
+    /// Recommended: if every placement violates the placer's rules, the placer refuses. The
+    /// controller does not check the result, so a fallback would put data where it must not be.
+    /// Switch this property off if one of your rules is only a preference, as
+    /// [`LabelPlacer::LEADERS_CONFIG`](crate::LabelPlacer::LEADERS_CONFIG) is.
+    StrictRules,
+    /// Recommended: if the rules allow a placement, then each partition that violates them has a
+    /// move that lowers its count of violations. A move replaces at most one replica, and may
+    /// choose another leader. The planner makes only such moves, so it would leave any other
+    /// partition where it is. Correct rules over crossing failure domains, such as zones and power
+    /// feeds, can violate this property.
+    FixableViolations,
     /// Recommended: the replicas of a partition are distributed evenly among racks, as far as the
     /// racks have enough brokers and the placer's rules allow it.
     RackSpread,
@@ -81,7 +92,7 @@ pub enum PlacerProperty {
 impl PlacerProperty {
     /// All properties, in the order in which they are checked. A placer that violates one property
     /// often violates later properties as a result.
-    pub const ALL: [PlacerProperty; 21] = [
+    pub const ALL: [PlacerProperty; 23] = [
         PlacerProperty::NoPanic,
         PlacerProperty::Errors,
         PlacerProperty::Counts,
@@ -93,6 +104,8 @@ impl PlacerProperty {
         PlacerProperty::Deterministic,
         PlacerProperty::Custom,
         PlacerProperty::JustifiedRefusal,
+        PlacerProperty::StrictRules,
+        PlacerProperty::FixableViolations,
         PlacerProperty::RackSpread,
         PlacerProperty::UnfencedFirst,
         PlacerProperty::LinearCost,
@@ -108,7 +121,7 @@ impl PlacerProperty {
     /// Whether each valid partition either has or lacks the property.
     pub(super) fn is_of_each_partition(self) -> bool {
         use PlacerProperty::*;
-        matches!(self, ObeysRules | Custom | RackSpread | UnfencedFirst)
+        matches!(self, ObeysRules | Custom | StrictRules | RackSpread | UnfencedFirst)
     }
 
     /// Whether a single call shows the property. The other properties have scenarios.

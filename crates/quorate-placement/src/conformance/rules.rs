@@ -3,7 +3,7 @@
 
 use std::ops::ControlFlow;
 
-use quorate_types::Violation;
+use quorate_types::{Rng, Violation};
 
 use super::PlacerProperty;
 use super::call::{Checked, PlacerCall};
@@ -15,6 +15,11 @@ const MAX_SEARCH_STEPS: usize = 3000;
 
 /// The longest list of replicas whose rules are checked.
 const MAX_REPLICAS: usize = 20;
+
+/// How many random placements of a case are improved move by move, and up to which size of the
+/// cluster. A partition that no move improves shows in small clusters too.
+const IMPROVED_PLACEMENTS: usize = 6;
+const MAX_BROKERS_FOR_MOVES: usize = 16;
 
 impl<'a> PlacerCall<'a> {
     pub fn violation_count(&self, replicas: &[&UsableBroker]) -> u32 {
@@ -61,13 +66,9 @@ impl<'a> PlacerCall<'a> {
 
     pub fn check_obeys_rules(
         &self,
-        mut partitions: impl Iterator<Item = Vec<&'a UsableBroker>>,
+        partitions: impl Iterator<Item = Vec<&'a UsableBroker>>,
     ) -> Checked {
-        let violating = partitions.find_map(|replicas| {
-            let violations = self.placer.check_rules(self.topic, &replicas)?;
-            (violations.count > 0).then(|| (ids(replicas), violations.reason))
-        });
-        if let Some((replicas, reason)) = violating
+        if let Some((replicas, reason)) = self.find_violating(partitions)
             && let Some(allowed) = self.find_allowed_placement()
         {
             let details = format!(
@@ -76,6 +77,102 @@ impl<'a> PlacerCall<'a> {
             return Err(Violation::new(PlacerProperty::ObeysRules, details));
         }
         Ok(())
+    }
+
+    pub fn check_strict_rules(
+        &self,
+        partitions: impl Iterator<Item = Vec<&'a UsableBroker>>,
+    ) -> Checked {
+        let Some((replicas, reason)) = self.find_violating(partitions) else {
+            return Ok(());
+        };
+        let details = format!(
+            "a partition is on {replicas:?}, against the placer's own rules: {reason} If the brokers \
+             permit nothing better, return PlacementError::refused, unless the rule is only a preference"
+        );
+        Err(Violation::new(PlacerProperty::StrictRules, details))
+    }
+
+    /// The replicas of the first partition that violates a rule, and the reason.
+    fn find_violating(
+        &self,
+        mut partitions: impl Iterator<Item = Vec<&'a UsableBroker>>,
+    ) -> Option<(Vec<i32>, String)> {
+        partitions.find_map(|replicas| {
+            let violations = self.placer.check_rules(self.topic, &replicas)?;
+            (violations.count > 0).then(|| (ids(replicas), violations.reason))
+        })
+    }
+
+    pub fn check_fixable_violations(&self) -> Checked {
+        if self.brokers.len() > MAX_BROKERS_FOR_MOVES {
+            return Ok(());
+        }
+
+        let mut rng = Rng::new(self.seed);
+        let stuck = (0..IMPROVED_PLACEMENTS).find_map(|_| {
+            let mut replicas: Vec<_> = self.brokers.iter().collect();
+            rng.shuffle(&mut replicas);
+            replicas.truncate(usize::try_from(self.spec.replication_factor).unwrap_or(0));
+            self.improve_until_stuck(replicas)
+        });
+        let Some(replicas) = stuck else {
+            return Ok(());
+        };
+        let Some(allowed) = self.find_allowed_placement() else {
+            return Ok(());
+        };
+
+        let count = self.violation_count(&replicas);
+        let details = format!(
+            "a partition on {:?} would stay there for ever, although {allowed:?} is allowed: it has \
+             {count} violation(s), and no replacement of one replica and no other leader lowers that \
+             count. Count one violation for each misplaced replica, not one for the partition. \
+             Correct rules over crossing failure domains, such as zones and power feeds, can also \
+             fail here; such a partition then needs a manual reassignment",
+            ids(replicas)
+        );
+        Err(Violation::new(PlacerProperty::FixableViolations, details))
+    }
+
+    /// Makes moves that lower the count. Returns the replicas if they still violate a rule then.
+    fn improve_until_stuck(
+        &self,
+        mut replicas: Vec<&'a UsableBroker>,
+    ) -> Option<Vec<&'a UsableBroker>> {
+        // A count that is not stable could fall for ever.
+        for _ in 0..MAX_SEARCH_STEPS {
+            let count = self.violation_count(&replicas);
+            if count == 0 {
+                break;
+            }
+            let better = self.moves(&replicas).find(|moved| self.violation_count(moved) < count);
+            match better {
+                Some(better) => replicas = better,
+                None => return Some(replicas),
+            }
+        }
+        None
+    }
+
+    /// The replicas after each move that the planner can make.
+    fn moves(&self, replicas: &[&'a UsableBroker]) -> impl Iterator<Item = Vec<&'a UsableBroker>> {
+        let is_free = |broker: &&UsableBroker| replicas.iter().all(|used| used.id != broker.id);
+        let replaced = self.brokers.iter().filter(is_free).flat_map(move |broker| {
+            (0..replicas.len()).map(move |at| {
+                let mut replaced = replicas.to_vec();
+                replaced[at] = broker;
+                replaced
+            })
+        });
+
+        [replicas.to_vec()].into_iter().chain(replaced).flat_map(|replaced| {
+            (0..replaced.len()).map(move |leader| {
+                let mut moved = replaced.clone();
+                moved.swap(0, leader);
+                moved
+            })
+        })
     }
 
     pub fn check_refusal(&self, error: &PlacementError) -> Checked {

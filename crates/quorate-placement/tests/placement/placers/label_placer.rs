@@ -1,6 +1,6 @@
 //! The built-in placer follows its settings and the weights, and says why it refuses.
 
-use quorate_placement::conformance::PlacerSuite;
+use quorate_placement::conformance::{PlacerProperty, PlacerSuite};
 use quorate_placement::{
     LabelPlacer, PlacementError, PlacementSpec, ReplicaPlacer, StripedPlacer, TopicDescription,
     UsableBroker,
@@ -199,7 +199,9 @@ fn suites() -> [PlacerSuite; 4] {
         suite(&[(POOL, "disk=ssd")]).label("disk", &["ssd", "hdd"]).weights(&[100, 200]),
         suite(&[(SPREAD, "region:2,zone"), (LEADERS, "region=eu")])
             .label("region", &["eu", "us"])
-            .label("zone", &["a", "b"]),
+            .label("zone", &["a", "b"])
+            // The labels of the leader are a preference.
+            .without(PlacerProperty::StrictRules),
         suite(&[]).weights(&[100, 200]),
         suite(&[(SPREAD, "rack:2")]),
     ]

@@ -20,6 +20,9 @@ enum Fault {
     UsesTheOtherDisks,
     AllReplicasOnOneBroker,
     UndeclaredRule,
+    FallsBackToAllBrokers,
+    FallsBackAndIgnoresRacks,
+    OneViolationForThePartition,
     IgnoresRacks,
     FixedSeed,
     SkipsABroker,
@@ -55,6 +58,13 @@ impl ReplicaPlacer for DiskPlacer {
                 let placed = DiskPlacer(None).place(rng, topic, spec, brokers)?;
                 return Ok(placed.iter().map(|ids| vec![ids[0]; ids.len()]).collect());
             }
+            Some(Fault::FallsBackToAllBrokers) if spec.validate(&pool).is_err() => {
+                pool = brokers.to_vec()
+            }
+            Some(Fault::FallsBackAndIgnoresRacks) if spec.validate(&pool).is_err() => {
+                pool = brokers.to_vec();
+                pool.iter_mut().for_each(|broker| broker.rack = None);
+            }
             Some(Fault::IgnoresRacks) => pool.iter_mut().for_each(|broker| broker.rack = None),
             Some(Fault::FixedSeed) => *rng = Rng::new(0),
             Some(Fault::SkipsABroker) if spec.partitions > 100 && spec.replication_factor == 1 => {
@@ -86,6 +96,9 @@ impl ReplicaPlacer for DiskPlacer {
                 violations.add("A broker is fenced.");
             }
         }
+        if self.0 == Some(Fault::OneViolationForThePartition) {
+            violations.count = violations.count.min(1);
+        }
         Some(violations)
     }
 }
@@ -114,6 +127,9 @@ fn each_fault_violates_the_expected_property() {
         (Fault::UsesTheOtherDisks, PlacerProperty::ObeysRules),
         (Fault::AllReplicasOnOneBroker, PlacerProperty::DistinctBrokers),
         (Fault::UndeclaredRule, PlacerProperty::JustifiedRefusal),
+        (Fault::FallsBackToAllBrokers, PlacerProperty::StrictRules),
+        (Fault::FallsBackAndIgnoresRacks, PlacerProperty::StrictRules),
+        (Fault::OneViolationForThePartition, PlacerProperty::FixableViolations),
         (Fault::IgnoresRacks, PlacerProperty::RackSpread),
         (Fault::SkipsABroker, PlacerProperty::ReplicaBalance),
         (Fault::FixedSeed, PlacerProperty::TopicBalance),
