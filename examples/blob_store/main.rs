@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use quorate::routing::Routes;
 use quorate::types::{NodeId, Offset, WallTime};
 use quorate::{BrokerSpec, ControllerSpec, ManagerClient, ObserverSpec};
@@ -115,6 +116,12 @@ async fn run_controller(id: NodeId, directory: PathBuf, controllers: &str) -> an
 }
 
 async fn run_node(spec: BrokerSpec, address: &str, capacity: Option<u64>) -> anyhow::Result<()> {
+    // Each replica keeps a file open, and the usual soft limit is only 1,024.
+    let (_, max) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    if let Err(error) = setrlimit(Resource::RLIMIT_NOFILE, max, max) {
+        tracing::warn!("cannot raise the limit of open files, so raise it with ulimit: {error}");
+    }
+
     let broker = node::start(spec, address, capacity).await?;
     wait_for_stop(broker.stopped()).await?;
     Ok(broker.shutdown().await?)

@@ -29,8 +29,10 @@ impl SharedReplica {
         SharedReplica { replica: Mutex::new(replica), write_turn: Default::default() }
     }
 
+    /// The holder of the lock may be in a sync. A task that waited for it on one of tokio's threads
+    /// would also delay the tasks of other partitions.
     pub fn lock(&self) -> MutexGuard<'_, PartitionReplica<Log>> {
-        self.replica.lock()
+        self.replica.try_lock().unwrap_or_else(|| block_in_place(|| self.replica.lock()))
     }
 
     pub async fn append(&self, blob: Bytes) -> Result<AppendedEntry, ErrorCode> {
@@ -141,7 +143,14 @@ impl ReplicaStorage for Storage {
             hosted.replica.lock().close()?;
         }
 
+        // An `assign` that has failed may not have created the file.
         let path = log_path(id, dir);
+        if !self.files.exists(&path) {
+            return Ok(());
+        }
+
+        // `Log::open` syncs the directory before the next log is used. A sync here would need a
+        // free descriptor, and its failure would stop the node.
         let mut strays = (1..).map(|number| path.with_extension(format!("{number}-stray")));
         match strays.find(|stray| !self.files.exists(stray)) {
             Some(unused) if reason == RemovalReason::Unknown => self.files.rename(&path, &unused),

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::broker::replicas::PartitionReplica;
 use quorate::broker::replicas::conformance::{self, ReplicaLogSuite};
+use quorate::broker::replicas::{PartitionReplica, ReplicaStorage};
 use quorate::controller::ControllerConfig;
 use quorate::controller::manager::ManagerHarness;
 use quorate::metadata::PartitionId;
 use quorate::protocol::messages::CreateTopicsRequest;
 use quorate::protocol::messages::create_topics::CreatableTopic;
 use quorate::storage::vfs::{OsVfs, Vfs};
-use quorate::types::{NodeId, WallTime};
+use quorate::types::{LeaderEpoch, NodeId, Rng, TopicId, WallTime};
 use quorate_sim::RunOptions;
 use quorate_sim::data::{self, Replication};
 use quorate_sim::kafka::test_cluster::{TestCluster, broker};
@@ -47,6 +47,29 @@ fn the_log_conforms_on_real_files() {
     let dir = conformance::directory(temporary.path(), false);
     let open = |name: &str| Log::open(Arc::new(OsVfs), &dir, dir.path().join(name));
     ReplicaLogSuite::new().syncs_appends().check(open).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_task_that_waits_for_a_replica_delays_no_other_task() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = conformance::directory(temporary.path(), false);
+    let id = PartitionId::new(TopicId(Rng::new(1).uuid()), 0);
+    let mut storage = Simulated::new_storage(Arc::new(OsVfs));
+    storage.assign(&conformance::assignment(id, &dir, NodeId(1), &[], LeaderEpoch(0))).unwrap();
+
+    // The test's own thread holds the lock, as a slow sync would.
+    let replica = storage.replica(id).unwrap();
+    let _syncing = replica.lock();
+    let (sender, receiver) = std::sync::mpsc::channel();
+    for waits in [true, false] {
+        let replica = replica.clone();
+        let sender = sender.clone();
+        tokio::spawn(async move {
+            sender.send(()).unwrap();
+            drop(waits.then(|| replica.lock()));
+        });
+        receiver.recv_timeout(Duration::from_secs(10)).expect("the only worker is blocked");
+    }
 }
 
 struct Simulated;

@@ -42,6 +42,8 @@ struct Processes {
     running: BTreeMap<i32, ChildGuard>,
     /// Whether each sync of a data node takes 5 ms, and is listed in a file.
     has_slow_syncs: bool,
+    /// The soft limit of open files with which each data node starts.
+    max_open_files: Option<u32>,
     /// The bytes that each data node may use.
     capacity: u64,
     racks: BTreeMap<i32, &'static str>,
@@ -56,6 +58,7 @@ impl Processes {
             first_node_port: free_base_port(),
             running: BTreeMap::new(),
             has_slow_syncs: false,
+            max_open_files: None,
             capacity: 10 << 30,
             racks: BTreeMap::new(),
         }
@@ -73,6 +76,11 @@ impl Processes {
             command.args(["-Dfy", "--seccomp-bpf", "--trace=fsync,fdatasync"]);
             command.args(["--inject=fsync,fdatasync:delay_exit=5000", "-o"]);
             command.arg(self.path(id).with_extension("syncs")).arg(program("blob_store"));
+        }
+        if let Some(limit) = self.max_open_files.filter(|_| role == "node") {
+            command = Command::new("sh");
+            command.args(["-c", &format!("ulimit -Sn {limit} && exec \"$@\""), "sh"]);
+            command.arg(program("blob_store"));
         }
         command
             .args(["--controllers", &self.controllers, role, &id.to_string()])
@@ -595,6 +603,17 @@ async fn a_returning_follower_and_a_new_node_begin_at_the_start_of_a_trimmed_log
 }
 
 /// Two stores run side by side and take turns, so that noise affects both alike.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, so CI runs it"]
+async fn slow_a_node_raises_its_limit_of_open_files() {
+    let mut processes = Processes::new();
+    processes.max_open_files = Some(100);
+    let (_processes, clients) = add_nodes_and_blobs(processes, 150, 3).await;
+    for partition in 0..150 {
+        timeout(TIMEOUT, clients.router.put("t", partition, "blob".into())).await.unwrap().unwrap();
+    }
+}
+
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark, which needs --release and more than 5,000 open files"]
@@ -643,6 +662,23 @@ async fn idle_partitions_need_no_connections_and_delay_no_put() {
     assert!(many.routes.image().topics().are_all_in_sync());
     assert!((6..=12).contains(&connections));
     assert!(times[1][2500] <= times[0][2500] * 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a benchmark, which needs --release and more than 5,000 open files"]
+async fn empty_replicas_are_restored_quickly() {
+    let (mut processes, clients) = start_with_blobs(5000, 2).await;
+    processes.start(14);
+    wait_until("the new node runs", || clients.is_active(14)).await;
+    processes.running.remove(&13);
+
+    wait_until("the repair begins", || clients.replica_count(14) > 0).await;
+    let began = Instant::now();
+    while clients.replica_count(13) > 0 {
+        sleep(Duration::from_secs(1)).await;
+        println!("{:.0?}: {} replicas remain", began.elapsed(), clients.replica_count(13));
+        assert!(began.elapsed() < Duration::from_secs(600));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -22,6 +22,7 @@ const FOREIGN_NAMES: &[&str] = &[
     "EventQueueProcessingTimeMs",
     "LLVM_COV",
     "LLVM_PROFDATA",
+    "LimitNOFILE",
     "NoSuchAlgorithmException",
     "NoSuchProviderException",
     "NotEnoughReplicasException",
