@@ -471,6 +471,10 @@ impl<R: Replication> DataSimulation<R> {
         self.schedule(latency, DataEvent::FetchArrives { from, to, requests, fetcher });
     }
 
+    fn slow_fetch_bytes(&self, follower: NodeId) -> Option<usize> {
+        self.slow_follower.filter(|(slow, _)| *slow == follower).map(|(_, bytes)| bytes)
+    }
+
     pub(super) fn on_fetch(
         &mut self,
         from: NodeId,
@@ -481,7 +485,7 @@ impl<R: Replication> DataSimulation<R> {
         let is_blocked = self.nodes.net.is_blocked(from, to);
         let now = self.clock(to).mono;
         let max_bytes = if self.nodes.rng.one_in(8) { 1 } else { 1 << 20 };
-        let max_bytes = self.slow_fetch_bytes.unwrap_or(max_bytes);
+        let max_bytes = self.slow_fetch_bytes(from).unwrap_or(max_bytes);
         let Some(leader) = self.process(to).filter(|_| !is_blocked) else {
             if let Some(fetcher) = fetcher {
                 self.schedule(FETCH_TIMEOUT, DataEvent::SendFetch(fetcher));
@@ -543,7 +547,7 @@ impl<R: Replication> DataSimulation<R> {
 
         // The pause takes the place of a leader that waits for new records.
         let pause = if has_progress { Duration::ZERO } else { self.pause() };
-        let pause = self.slow_fetch_bytes.map_or(pause, |_| SLOW_FETCH_PAUSE);
+        let pause = self.slow_fetch_bytes(fetcher.follower).map_or(pause, |_| SLOW_FETCH_PAUSE);
         self.schedule(pause, DataEvent::SendFetch(fetcher));
         Ok(())
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use quorate_broker::replicas::ReplicaStorage;
 use quorate_metadata::PartitionId;
-use quorate_metadata::balancing::BrokerMark;
+use quorate_metadata::balancing::{BrokerMark, PAUSED_CONFIG};
 use quorate_types::{DiskSpace, NodeId};
 
 use super::Replication;
@@ -21,6 +21,7 @@ use super::removals::reassignment_request;
 use super::repair::has_moves_with_leader;
 use super::simulation::DataSimulation;
 use crate::kafka::driver::Workload;
+use crate::kafka::marks::cluster_config_request;
 use crate::violation::CheckResult;
 
 /// The time in which each broker measures twice, and reports that.
@@ -59,24 +60,25 @@ impl<R: Replication> DataSimulation<R> {
         // The reserve is a tenth of the capacity, so a quarter of the largest replica.
         let reserve = bytes / 4;
         self.nodes.note(None, || format!("each disk has room for one replica of {bytes} bytes"));
-        self.set_free_space(bytes + reserve * 8 / 5, reserve * 10)?;
+        self.shrink_disks(bytes + reserve * 8 / 5, reserve * 10)?;
         self.set_mark(leader, Some(BrokerMark::Drain))?;
         self.run_for(REPORT_TIME * 2)?;
         self.set_mark(leader, None)?;
-        self.wait_until("the copies end", |this| Ok(!has_moves_with_leader(this.image())))?;
+        self.run_for(REPORT_TIME)?;
 
         let mut target = self.image().topics().partition(largest).unwrap_or_default().replicas;
         if let Some(&receiver) = running.iter().find(|broker| !target.contains(broker)) {
             self.nodes.note(None, || {
                 format!("the operator moves a replica to {receiver}, which lacks the room")
             });
-            self.set_free_space(reserve * 2, reserve * 10)?;
-            self.slow_fetch_bytes = Some((bytes / u64::from(SLOW_FETCH_COUNT)) as usize);
+            self.shrink_disks(reserve * 2, reserve * 10)?;
+            let max_bytes = (bytes / u64::from(SLOW_FETCH_COUNT)) as usize;
+            self.slow_follower = Some((receiver, max_bytes));
 
             target[0] = receiver;
             self.nodes.send_to_controller(reassignment_request(&[largest], &target))?;
             self.run_for(SLOW_FETCH_PAUSE * SLOW_FETCH_COUNT)?;
-            self.slow_fetch_bytes = None;
+            self.slow_follower = None;
         }
 
         self.set_free_space(LARGE_DISK.available_bytes, LARGE_DISK.total_bytes)?;
@@ -87,6 +89,17 @@ impl<R: Replication> DataSimulation<R> {
 
     fn running_brokers(&self) -> Vec<NodeId> {
         self.brokers().into_iter().filter(|id| !self.nodes.dead_machines.contains(id)).collect()
+    }
+
+    /// Pauses the balancer meanwhile, because no guard could stop a quick copy that begins just as
+    /// its disk shrinks.
+    fn shrink_disks(&mut self, available_bytes: u64, total_bytes: u64) -> CheckResult {
+        self.wait_until("the copies end", |this| {
+            this.nodes.send_to_controller(cluster_config_request(PAUSED_CONFIG, "true"))?;
+            Ok(this.image().balancer_settings().is_paused && !has_moves_with_leader(this.image()))
+        })?;
+        self.set_free_space(available_bytes, total_bytes)?;
+        self.nodes.send_to_controller(cluster_config_request(PAUSED_CONFIG, "false"))
     }
 
     fn set_free_space(&mut self, available_bytes: u64, total_bytes: u64) -> CheckResult {

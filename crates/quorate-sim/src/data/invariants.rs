@@ -448,7 +448,11 @@ impl PartitionHistory {
             return Ok(());
         }
 
+        // That state lasts until the ISR grows, also through a clean election of the same leader.
+        let is_still_recovering = self.state.leader_recovery == LeaderRecovery::Recovering
+            && (self.state.is_in_isr(leader) || self.state.is_in_elr(leader));
         if settings == DurabilitySettings::SAFE
+            && !is_still_recovering
             && !self.is_election_forced
             && self.unclean_stops.union(&self.erased).count() <= 1
             && !self.contains_eligible_logs(leader)

@@ -79,8 +79,8 @@ pub(super) struct DataSimulation<R: Replication> {
     pub(super) replaced_replicas: u64,
     /// For each replica that is being added, the end of the writes that were committed before.
     pub(super) ends_to_copy: BTreeMap<(PartitionId, NodeId), Offset>,
-    /// If set, each fetch carries about so many bytes, and is followed by a pause.
-    pub(super) slow_fetch_bytes: Option<usize>,
+    /// Each fetch of this broker carries about so many bytes, and is followed by a pause.
+    pub(super) slow_follower: Option<(NodeId, usize)>,
     /// The faults are ended after one in this many; never if it is zero.
     pub(super) repair_one_in: u64,
     /// Whether the next leader whose ISR grows is cut off before it learns of that.
@@ -122,7 +122,7 @@ impl<R: Replication> DataSimulation<R> {
             has_repair: false,
             replaced_replicas: 0,
             ends_to_copy: BTreeMap::new(),
-            slow_fetch_bytes: None,
+            slow_follower: None,
             repair_one_in: [2, 3, 0][nodes.rng.index(3)],
             is_expansion_hidden: false,
             lost_disks: 0,
