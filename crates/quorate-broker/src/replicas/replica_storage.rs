@@ -15,8 +15,9 @@ use crate::clean_shutdown::ClosedReplica;
 ///
 /// The methods are called one at a time and may block. An error or a panic in `assign` takes that
 /// replica offline, and one in `measure` is only logged. In any other method, an error or a panic
-/// takes the whole directory offline. To test your implementation, use the module `conformance`,
-/// which needs the Cargo feature of that name.
+/// takes the whole directory offline. To test your implementation, use the simulator
+/// (`quorate_sim::data`), which checks each duty below. The module `conformance`, which needs the
+/// Cargo feature of that name, checks only a few of them.
 #[doc(alias = "LogManager")]
 pub trait ReplicaStorage: Send {
     /// Returns the replicas that exist in a directory. The broker calls this method once for each

@@ -52,21 +52,25 @@ impl<R: Replication> DataSimulation<R> {
         self.producers.iter_mut().for_each(|producer| producer.is_paused = false);
 
         for isolated in [stale, others] {
-            self.nodes.note(None, || format!("only {isolated:?} are cut off"));
-            self.nodes.heal_network();
-            for &broker in isolated {
-                for node in self.nodes.replicas() {
-                    self.nodes.net.block(broker, node);
-                    self.nodes.net.block(node, broker);
-                }
-            }
-            self.run_for(self.nodes.cluster.spec.session_timeout * 2)?;
+            self.isolate_until_fenced(isolated)?;
             self.check_all_states()?;
         }
 
         self.force_election()?;
         self.run_until_partition(|partition| partition.leader == Some(stale[0]))?;
         self.heal()
+    }
+
+    pub(super) fn isolate_until_fenced(&mut self, isolated: &[NodeId]) -> CheckResult {
+        self.nodes.note(None, || format!("only {isolated:?} are cut off"));
+        self.nodes.heal_network();
+        for &broker in isolated {
+            for node in self.nodes.replicas() {
+                self.nodes.net.block(broker, node);
+                self.nodes.net.block(node, broker);
+            }
+        }
+        self.run_for(self.nodes.cluster.spec.session_timeout * 2)
     }
 
     pub(super) fn force_election(&mut self) -> CheckResult {

@@ -8,7 +8,8 @@
 //! this. Producers retry each write until it is committed, and consumers read. The replicas trim
 //! their logs at random times, and the power can fail while they do so or while they install a
 //! snapshot. After these faults, one broker loses and regains its replicas in reassignments, and
-//! the topic is deleted and created again. That broker may lose power meanwhile.
+//! the topic is deleted and created again. That broker may lose power meanwhile. Finally, a
+//! follower returns far behind.
 //!
 //! | Invariant | Checked |
 //! |---|---|
@@ -27,6 +28,7 @@
 //! | Within a process, a high watermark falls only if committed entries are truncated. | at each response to a fetch |
 //! | A live broker is fenced as crashed only after false evidence, which a third of the seeds give. | at fencings |
 //! | After the faults all replicas are in sync, and each partition acknowledges a write. | at the end |
+//! | Commits go on while a returning follower is far behind, and the follower joins the ISR under steady writes. | at the end |
 //!
 //! With [`RunOptions::has_repair`](crate::RunOptions::has_repair), there are six brokers, of which
 //! up to two die for good, and the controller restores their replicas. An operator drains brokers
@@ -46,6 +48,23 @@
 //!
 //! [`run_with_manager`] adds your manager to the controllers, with your requests and your
 //! invariants.
+//!
+//! # The duties of the storage
+//!
+//! Random faults rarely show a mistake such as a quarantine that deletes. So each run begins with a
+//! fixed story for each duty that the documentation of `ReplicaStorage` states. The stories use one
+//! storage, a simulated disk and power failures. A violation names the duty:
+//!
+//! | Method | Duties |
+//! |---|---|
+//! | `recover` | It returns each replica, also one that is not assigned, and leaves that one alone. It ignores the metadata log. It returns each of several copies. Damage after a clean stop is reported, not removed. |
+//! | `assign` | It uses the copy in the named directory, gives the replica its role, and keeps the records when it is called again. |
+//! | `remove` | It accepts a replica that has failed or was never assigned, stops the replica, and deletes or quarantines its records. A quarantine overwrites nothing. The removal is durable before the next log is used. |
+//! | `close` | It stops the writes, and makes all records durable. |
+//! | `measure` | It returns the sizes in the order of the request. The sizes include checkpoints, and the free space includes the sizes. |
+//!
+//! The stories do not know your format. They find records by comparing the files after a long log
+//! with those after a short log. See also [`Replication::CAN_QUARANTINE`].
 
 mod brokers;
 mod clients;
@@ -54,6 +73,7 @@ mod entry_archive;
 mod faults;
 mod full_disks;
 mod invariants;
+mod late_follower;
 mod losses;
 mod manager_workload;
 mod removals;
@@ -62,6 +82,7 @@ mod replication;
 mod run;
 mod settings;
 mod simulation;
+mod storage_duties;
 mod trimming;
 
 pub use self::disasters::Disaster;

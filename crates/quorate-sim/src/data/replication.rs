@@ -45,6 +45,10 @@ pub trait Replication {
     /// that no power failure shortens a log.
     const SYNCS_APPENDS: bool = false;
 
+    /// Whether the storage can quarantine records on the simulated disk, which renames no
+    /// directories. If it cannot, let it delete them there, and test its quarantine on real files.
+    const CAN_QUARANTINE: bool = true;
+
     /// Creates the storage of a process that has just started. `files` has the log directories. A
     /// power failure loses a random part of what is not synced there.
     fn new_storage(files: Arc<dyn Vfs>) -> Self::Storage;

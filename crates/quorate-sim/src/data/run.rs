@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::manager_workload::{AnyWorkload, ManagerWorkload};
 use super::settings::DurabilitySettings;
 use super::simulation::{DataEvent, DataSimulation};
-use super::{Disaster, LostWrites, Replication, repair};
+use super::{Disaster, LostWrites, Replication, repair, storage_duties};
 use crate::kafka::driver::{Run, Workload};
 use crate::kafka::faults::{BrokerFault, FaultMix};
 use crate::kafka::spec::ClusterSpec;
@@ -60,7 +60,8 @@ impl fmt::Display for DataStats {
     }
 }
 
-/// Runs one seed with brokers whose records `R` replicates.
+/// Runs one seed with brokers whose records `R` replicates. Each run begins with the [duties of the
+/// storage](super#the-duties-of-the-storage).
 pub fn run<R: Replication>(seed: u64, options: RunOptions) -> RunReport<DataStats> {
     run_seed::<R>(seed, options, ControllerConfig::default(), None, None)
 }
@@ -166,6 +167,7 @@ impl<R: Replication> Workload for DataSimulation<R> {
     }
 
     fn start(&mut self) -> CheckResult {
+        storage_duties::check::<R>()?;
         self.create_topic()?;
         self.start_producers();
         self.schedule(Duration::ZERO, DataEvent::Consume);
@@ -221,6 +223,9 @@ impl<R: Replication> Workload for DataSimulation<R> {
         if has_removals {
             self.recreate_topic()?;
             self.wait_until_writable()?;
+            if is_safe {
+                self.let_follower_return_late()?;
+            }
             self.compare_replicas()?;
         }
         Ok(())

@@ -1,7 +1,9 @@
-//! The simulator with data finds the mistakes of a user's log.
+//! The simulator with data finds the mistakes of a user's log and storage.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorate_broker::replicas::*;
@@ -9,17 +11,52 @@ use quorate_metadata::PartitionId;
 use quorate_sim::data::{self, Replication};
 use quorate_sim::{InvariantViolation, RunOptions};
 use quorate_storage::vfs::{OpenMode, Vfs, VfsFile};
-use quorate_types::{LeaderEpoch, Offset};
+use quorate_types::{DiskSpace, LeaderEpoch, Offset, TopicId};
 
-const NO_MISTAKE: u8 = 0;
-const TRUNCATES_TOO_LITTLE: u8 = 1;
-const SKIPS_SYNC: u8 = 2;
-const DROPS_OLDER_HALF: u8 = 3;
-const IGNORES_REMOVALS: u8 = 4;
+use self::Mistake::*;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Mistake {
+    NoMistake,
+    TruncatesTooLittle,
+    SkipsSync,
+    DropsOlderHalf,
+    IgnoresRemovals,
+    KeepsFirstRole,
+    SkipsClose,
+    ClosesWithoutDirectorySync,
+    HidesUnassigned,
+    DeletesUnassigned,
+    DeletesForeignFiles,
+    ReturnsOneCopy,
+    RepairsAfterCleanStop,
+    NeedsFileToRemove,
+    KeepsRemovedOpen,
+    RecoversQuarantined,
+    AlwaysQuarantines,
+    DeletesUnknown,
+    QuarantinesWithoutClose,
+    QuarantinesUnsyncedCopy,
+    OverwritesQuarantine,
+    NeverSyncsRemoval,
+    MeasuresInSortedOrder,
+    MeasuresConstantSpace,
+}
+
+thread_local! {
+    static MISTAKE: Cell<Mistake> = const { Cell::new(NoMistake) };
+    /// Whether the mistake spares the fixed stories, so that the random histories must find it.
+    static SPARES_STORIES: Cell<bool> = const { Cell::new(false) };
+}
+
+fn mistake_in(directory: &ReplicaDirectory) -> Mistake {
+    let is_spared = SPARES_STORIES.get() && directory.path().starts_with("/duties");
+    if is_spared { NoMistake } else { MISTAKE.get() }
+}
 
 /// Keeps its entries in memory, and writes all of them at each sync.
 struct Log {
-    mistake: u8,
+    mistake: Mistake,
     file: Arc<dyn VfsFile>,
     start: LogPosition,
     entries: Vec<LogEntry>,
@@ -48,43 +85,100 @@ impl ReplicaLog for Log {
     }
 
     fn truncate(&mut self, end: Offset) -> io::Result<()> {
-        self.entries.truncate(end.0 as usize + usize::from(self.mistake == TRUNCATES_TOO_LITTLE));
+        self.entries.truncate(end.0 as usize + usize::from(self.mistake == TruncatesTooLittle));
         Ok(())
     }
 
     fn sync(&mut self) -> io::Result<()> {
         self.file.truncate(0)?;
         self.file.write_at(0, &serde_json::to_vec(&self.entries)?)?;
-        if self.mistake == SKIPS_SYNC { Ok(()) } else { self.file.sync() }
+        if self.mistake == SkipsSync { Ok(()) } else { self.file.sync() }
     }
 }
 
-struct Storage<const MISTAKE: u8> {
+struct Storage {
     files: Arc<dyn Vfs>,
     replicas: BTreeMap<PartitionId, PartitionReplica<Log>>,
+    found: BTreeSet<PartitionId>,
 }
 
-impl<const MISTAKE: u8> ReplicaStorage for Storage<MISTAKE> {
+fn log_path(id: PartitionId, directory: &ReplicaDirectory) -> PathBuf {
+    directory.path().join(format!("{id}.log"))
+}
+
+fn parse_name(name: &str) -> Option<PartitionId> {
+    let (topic, index) = name.strip_suffix(".log")?.rsplit_once('-')?;
+    Some(PartitionId::new(TopicId(topic.parse().ok()?), index.parse().ok()?))
+}
+
+impl Storage {
+    fn open(&self, id: PartitionId, directory: &ReplicaDirectory) -> io::Result<Log> {
+        let mistake = mistake_in(directory);
+        let path = log_path(id, directory);
+        let file = self.files.open(&path, OpenMode::Write)?;
+        let bytes = self.files.read_all(&path, u64::MAX)?;
+
+        let may_repair =
+            !directory.was_closed_cleanly() || matches!(mistake, RepairsAfterCleanStop | SkipsSync);
+        let entries: Vec<LogEntry> = match serde_json::from_slice(&bytes) {
+            Err(_) if bytes.is_empty() || may_repair => Vec::new(),
+            parsed => parsed?,
+        };
+        let dropped = entries.get(entries.len() / 2).filter(|_| mistake == DropsOlderHalf);
+        let start = dropped.map(LogPosition::after).unwrap_or_default();
+        Ok(Log { mistake, file, start, entries })
+    }
+
+    fn quarantine(&self, id: PartitionId, directory: &ReplicaDirectory) -> io::Result<()> {
+        let mistake = mistake_in(directory);
+        let path = log_path(id, directory);
+        let mut strays = (1..).map(|number| path.with_extension(format!("log.{number}-stray")));
+        let stray =
+            strays.find(|stray| mistake == OverwritesQuarantine || !self.files.exists(stray));
+        let stray = stray.unwrap();
+
+        if mistake == QuarantinesUnsyncedCopy {
+            let bytes = self.files.read_all(&path, u64::MAX)?;
+            self.files.open(&stray, OpenMode::Write)?.write_at(0, &bytes)?;
+            return self.files.remove(&path);
+        }
+        self.files.rename(&path, &stray)
+    }
+}
+
+impl ReplicaStorage for Storage {
     fn recover(
         &mut self,
         directory: &ReplicaDirectory,
         assigned: &BTreeSet<PartitionId>,
     ) -> io::Result<Vec<PartitionId>> {
-        let exists = |id: &PartitionId| self.files.exists(&directory.path().join(id.to_string()));
-        Ok(assigned.iter().copied().filter(exists).collect())
+        let mut found = Vec::new();
+        for file in self.files.list(directory.path())? {
+            let path = directory.path().join(&file.name);
+            match (mistake_in(directory), parse_name(&file.name)) {
+                (HidesUnassigned, Some(id)) if !assigned.contains(&id) => {}
+                (DeletesUnassigned, Some(id)) if !assigned.contains(&id) => {
+                    self.files.remove(&path)?;
+                    found.push(id);
+                }
+                (ReturnsOneCopy, Some(id)) if !self.found.insert(id) => {}
+                (DeletesForeignFiles, None) if !file.is_dir => self.files.remove(&path)?,
+                (RecoversQuarantined, None) => {
+                    found.extend(parse_name(file.name.trim_end_matches(".1-stray")))
+                }
+                (_, id) => found.extend(id),
+            }
+        }
+        Ok(found)
     }
 
     fn assign(&mut self, assigned: &AssignedReplica) -> io::Result<()> {
         let AssignedReplica { partition, directory, .. } = assigned;
         if !self.replicas.contains_key(partition) {
-            let path = directory.path().join(partition.to_string());
-            let file = self.files.open(&path, OpenMode::Write)?;
-            let entries = serde_json::from_slice(&self.files.read_all(&path, u64::MAX)?);
-            let entries: Vec<LogEntry> = entries.unwrap_or_default();
-            let dropped = entries.get(entries.len() / 2).filter(|_| MISTAKE == DROPS_OLDER_HALF);
-            let start = dropped.map(LogPosition::after).unwrap_or_default();
-            let log = Log { mistake: MISTAKE, file, start, entries };
+            let log = self.open(*partition, directory)?;
             self.replicas.insert(*partition, PartitionReplica::new(*partition, directory, log));
+        } else if mistake_in(directory) == KeepsFirstRole {
+            return Ok(());
         }
 
         self.replicas.get_mut(partition).unwrap().assign(assigned);
@@ -95,31 +189,78 @@ impl<const MISTAKE: u8> ReplicaStorage for Storage<MISTAKE> {
         &mut self,
         id: PartitionId,
         directory: &ReplicaDirectory,
-        _: RemovalReason,
+        reason: RemovalReason,
     ) -> io::Result<()> {
-        if MISTAKE == IGNORES_REMOVALS {
+        let mistake = mistake_in(directory);
+        if mistake == IgnoresRemovals {
             return Ok(());
         }
-        self.replicas.remove(&id);
-        self.files.remove(&directory.path().join(id.to_string()))
+        if mistake != KeepsRemovedOpen
+            && let Some(mut replica) = self.replicas.remove(&id)
+            && mistake != QuarantinesWithoutClose
+        {
+            replica.close()?;
+        }
+
+        let path = log_path(id, directory);
+        if !self.files.exists(&path) && mistake != NeedsFileToRemove {
+            return Ok(());
+        }
+        if (reason == RemovalReason::Unknown && mistake != DeletesUnknown)
+            || mistake == AlwaysQuarantines
+        {
+            self.quarantine(id, directory)?;
+        } else {
+            self.files.remove(&path)?;
+        }
+        if mistake == NeverSyncsRemoval { Ok(()) } else { self.files.sync_dir(directory.path()) }
     }
 
     fn close(&mut self, directory: &ReplicaDirectory) -> io::Result<()> {
-        self.replicas.values_mut().try_for_each(PartitionReplica::close)?;
-        self.files.sync_dir(directory.path())
+        let mistake = mistake_in(directory);
+        if mistake != SkipsClose {
+            self.replicas.values_mut().try_for_each(PartitionReplica::close)?;
+        }
+        if mistake == ClosesWithoutDirectorySync {
+            Ok(())
+        } else {
+            self.files.sync_dir(directory.path())
+        }
+    }
+
+    fn measure(
+        &mut self,
+        directory: &ReplicaDirectory,
+        replicas: &[PartitionId],
+    ) -> io::Result<Option<DirectoryUsage>> {
+        let mut replicas = replicas.to_vec();
+        let mut space = self.files.space(directory.path())?;
+        match mistake_in(directory) {
+            MeasuresInSortedOrder => replicas.sort(),
+            MeasuresConstantSpace => space = Some(DiskSpace::of_share(1 << 30, 0)),
+            _ => {}
+        }
+
+        let size = |id: &PartitionId| self.files.file_size(&log_path(*id, directory));
+        let replica_bytes = replicas.iter().map(size).collect::<io::Result<_>>()?;
+        Ok(space.map(|space| DirectoryUsage { space, replica_bytes }))
     }
 }
 
-impl<const MISTAKE: u8> Replication for Storage<MISTAKE> {
-    type Storage = Self;
+struct Simulated<const CAN_QUARANTINE: bool>;
+
+impl<const QUARANTINES: bool> Replication for Simulated<QUARANTINES> {
+    type Storage = Storage;
     type Log = Log;
 
-    fn new_storage(files: Arc<dyn Vfs>) -> Self {
-        Storage { files, replicas: BTreeMap::new() }
+    const CAN_QUARANTINE: bool = QUARANTINES;
+
+    fn new_storage(files: Arc<dyn Vfs>) -> Storage {
+        Storage { files, replicas: BTreeMap::new(), found: BTreeSet::new() }
     }
 
     fn with_replica<T>(
-        storage: &mut Self,
+        storage: &mut Storage,
         partition: PartitionId,
         action: impl FnOnce(&mut PartitionReplica<Log>) -> T,
     ) -> Option<T> {
@@ -127,14 +268,24 @@ impl<const MISTAKE: u8> Replication for Storage<MISTAKE> {
     }
 }
 
-/// The first violation of a log with this mistake. A correct log must pass the same history.
-fn first_violation<const MISTAKE: u8>() -> InvariantViolation {
+fn run<const CAN_QUARANTINE: bool>(
+    mistake: Mistake,
+    seed: u64,
+    steps: u32,
+) -> Option<InvariantViolation> {
+    MISTAKE.set(mistake);
     let mut options = RunOptions::default();
-    options.steps = 10;
+    options.steps = steps;
+    data::run::<Simulated<CAN_QUARANTINE>>(seed, options).violation
+}
+
+/// The first violation in a random history. A correct log must pass the same history.
+fn first_violation(mistake: Mistake) -> InvariantViolation {
+    SPARES_STORIES.set(true);
     for seed in 1..=100 {
-        if let Some(violation) = data::run::<Storage<MISTAKE>>(seed, options).violation {
+        if let Some(violation) = run::<true>(mistake, seed, 10) {
             println!("seed {seed}: {violation}");
-            assert_eq!(data::run::<Storage<NO_MISTAKE>>(seed, options).violation, None);
+            assert_eq!(run::<true>(NoMistake, seed, 10), None);
             return violation;
         }
     }
@@ -143,23 +294,59 @@ fn first_violation<const MISTAKE: u8>() -> InvariantViolation {
 
 #[test]
 fn a_log_that_truncates_too_little_is_found() {
-    let violation = first_violation::<TRUNCATES_TOO_LITTLE>();
+    let violation = first_violation(TruncatesTooLittle);
     assert!(violation.detail.contains("after a truncation to"), "{violation}");
 }
 
 #[test]
 fn a_log_that_skips_its_sync_at_a_clean_stop_is_found() {
-    let violation = first_violation::<SKIPS_SYNC>();
+    let violation = first_violation(SkipsSync);
     assert_eq!(violation.invariant, "a clean stop loses no entry", "{violation}");
 }
 
 #[test]
 fn a_log_that_drops_its_older_half_at_each_start_is_found() {
-    let violation = first_violation::<DROPS_OLDER_HALF>();
+    let violation = first_violation(DropsOlderHalf);
     assert!(violation.invariant.contains("removes only what was trimmed"), "{violation}");
 }
 
 #[test]
 fn a_storage_that_ignores_removals_is_found() {
-    assert_eq!(first_violation::<IGNORES_REMOVALS>().invariant, "`remove` closes a replica");
+    assert_eq!(first_violation(IgnoresRemovals).invariant, "`remove` closes a replica");
+}
+
+#[test]
+fn each_neglected_duty_of_a_storage_is_named() {
+    for (mistake, duty) in [
+        (KeepsFirstRole, "`assign` gives a replica its role"),
+        (SkipsClose, "`close` stops the writes"),
+        (SkipsSync, "makes all records durable"),
+        (ClosesWithoutDirectorySync, "makes all records durable"),
+        (HidesUnassigned, "returns unassigned replicas"),
+        (DeletesUnassigned, "leaves them alone"),
+        (DeletesForeignFiles, "ignores the metadata log"),
+        (ReturnsOneCopy, "returns each copy"),
+        (RepairsAfterCleanStop, "damage after a clean stop"),
+        (NeedsFileToRemove, "was never assigned"),
+        (IgnoresRemovals, "stopped and gone"),
+        (KeepsRemovedOpen, "stopped and gone"),
+        (RecoversQuarantined, "stopped and gone"),
+        (AlwaysQuarantines, "`remove` deletes"),
+        (DeletesUnknown, "`remove` quarantines"),
+        (QuarantinesWithoutClose, "`remove` quarantines"),
+        (QuarantinesUnsyncedCopy, "`remove` quarantines"),
+        (OverwritesQuarantine, "overwrites nothing"),
+        (NeverSyncsRemoval, "a removal is durable"),
+        (MeasuresInSortedOrder, "`measure`"),
+        (MeasuresConstantSpace, "`measure`"),
+    ] {
+        let violation = run::<true>(mistake, 1, 0).unwrap_or_else(|| panic!("{mistake:?} passes"));
+        assert!(violation.invariant.contains(duty), "{mistake:?}: {violation}");
+    }
+}
+
+#[test]
+fn a_storage_can_waive_the_quarantine_but_no_other_duty() {
+    assert_eq!(run::<false>(DeletesUnknown, 1, 0), None);
+    assert!(run::<false>(NeverSyncsRemoval, 1, 0).is_some());
 }

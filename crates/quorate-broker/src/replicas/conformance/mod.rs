@@ -36,17 +36,25 @@ mod storage;
 use std::path::PathBuf;
 
 use quorate_metadata::{MetadataImage, Partition, PartitionId};
-use quorate_types::{BrokerEpoch, DirectoryId, LeaderEpoch, NodeId, Uuid};
+use quorate_types::{BrokerEpoch, DirectoryId, LeaderEpoch, NodeId, Rng};
 
 pub use self::log_suite::{ReplicaLogProperty, ReplicaLogSuite};
 pub use self::storage::{ReplicaStorageProperty, check_replica_storage};
 use super::{AssignedReplica, FollowedLeader, PartitionIsr, ReplicaDirectory, ReplicaRole};
 
-/// A log directory that belongs to no broker. Nothing is created at `path`, and all such
-/// directories have the same id.
+/// A log directory that belongs to no broker. Nothing is created at `path`, and the
+/// directory's id depends only on `path`.
 pub fn directory(path: impl Into<PathBuf>, was_closed_cleanly: bool) -> ReplicaDirectory {
-    let id = DirectoryId(Uuid::from_bytes([1; 16]));
-    ReplicaDirectory::new(id, path.into(), was_closed_cleanly, Default::default())
+    let path = path.into();
+    let bytes = path.as_os_str().as_encoded_bytes();
+    let seed =
+        bytes.iter().fold(0u64, |seed, byte| seed.wrapping_mul(257).wrapping_add(u64::from(*byte)));
+    ReplicaDirectory::new(
+        DirectoryId(Rng::new(seed).uuid()),
+        path,
+        was_closed_cleanly,
+        Default::default(),
+    )
 }
 
 /// The role of `broker` in a partition whose replicas are `isr`, of which the first leads. Without

@@ -36,7 +36,10 @@ type Outcome<T = ()> = Result<T, (ReplicaStorageProperty, String)>;
 /// Makes `steps` random changes to a new storage. `directories` must exist and contain no replicas.
 /// `restart` receives the closed storage and returns the storage of the next process.
 ///
-/// The suite checks which replicas the storage recovers, and writes no records.
+/// The suite checks which replicas the storage recovers. It writes no records and never cuts the
+/// power, so **a storage that loses data can pass.** Only the simulator (`quorate_sim::data::run`)
+/// sees whether `close` and `remove` sync, whether an unknown replica is quarantined instead of
+/// deleted, whether damage is reported, and whether `measure` is right.
 ///
 /// ```
 /// use quorate_broker::replicas::{ReplicaStorage, conformance};
