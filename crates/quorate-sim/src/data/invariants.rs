@@ -526,7 +526,8 @@ impl PartitionHistory {
     }
 
     fn apply_state(&mut self, now: MonoTime, partition: &Partition) {
-        if partition.isr.len() == partition.replicas.len() {
+        // Without ELR, a single replica stays in the ISR while it is down.
+        if partition.isr.len() == partition.replicas.len() && partition.leader.is_some() {
             self.unclean_stops.clear();
             self.is_election_forced = false;
         }
