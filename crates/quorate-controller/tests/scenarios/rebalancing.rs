@@ -443,21 +443,22 @@ fn led_sizes(cluster: &TestController, broker: NodeId) -> Vec<TopicSizes> {
     .collect()
 }
 
-/// Sends a heartbeat of each broker.
+/// Sends heartbeats of each broker. A report is limited in size, so the sizes need several.
 fn report_disks(cluster: &mut TestController, brokers: i32, has_sizes: bool) {
     for broker in 1..=brokers {
         let led = if has_sizes { led_sizes(cluster, NodeId(broker)) } else { Vec::new() };
-        let metadata_end = cluster.node.end().0;
-        let report = DiskReport {
-            total_bytes: 1 << 40,
-            free_bytes: 1 << 39,
-            metadata_end,
-            led,
-            ..Default::default()
-        };
-        let mut request = cluster.heartbeat_request(broker);
-        report.add_to(&mut request.unknown_tags);
-        cluster.send_heartbeat(request);
+        for led in led.chunks(200).chain([&[][..]]) {
+            let report = DiskReport {
+                total_bytes: 1 << 40,
+                free_bytes: 1 << 39,
+                metadata_end: cluster.node.end().0,
+                led: led.to_vec(),
+                ..Default::default()
+            };
+            let mut request = cluster.heartbeat_request(broker);
+            report.add_to(&mut request.unknown_tags);
+            cluster.send_heartbeat(request);
+        }
     }
 }
 
@@ -496,7 +497,15 @@ fn one_wrong_partition_among_a_million_is_found_at_little_cost() {
         let mut found_at = vec![began];
         for tick in 0.. {
             if tick % 2000 == 0 {
-                report_disks(&mut cluster, 300, tick <= 2000);
+                report_disks(&mut cluster, 300, tick == 2000);
+            }
+            if tick % 30_000 == 0 {
+                let elapsed = cluster.node.now().since(began);
+                println!(
+                    "{elapsed:.0?}: found {} time(s), busy for {busy:.1?}",
+                    found_at.len() - 1
+                );
+                assert!(elapsed < Duration::from_secs(4 * 3600));
             }
 
             let step = Instant::now();
