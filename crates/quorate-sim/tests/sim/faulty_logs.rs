@@ -17,7 +17,7 @@ use self::Mistake::*;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Mistake {
-    NoMistake,
+    Nothing,
     TruncatesTooLittle,
     SkipsSync,
     DropsOlderHalf,
@@ -44,14 +44,14 @@ enum Mistake {
 }
 
 thread_local! {
-    static MISTAKE: Cell<Mistake> = const { Cell::new(NoMistake) };
+    static MISTAKE: Cell<Mistake> = const { Cell::new(Nothing) };
     /// Whether the mistake spares the fixed stories, so that the random histories must find it.
     static SPARES_STORIES: Cell<bool> = const { Cell::new(false) };
 }
 
 fn mistake_in(directory: &ReplicaDirectory) -> Mistake {
     let is_spared = SPARES_STORIES.get() && directory.path().starts_with("/duties");
-    if is_spared { NoMistake } else { MISTAKE.get() }
+    if is_spared { Nothing } else { MISTAKE.get() }
 }
 
 /// Keeps its entries in memory, and writes all of them at each sync.
@@ -285,7 +285,7 @@ fn first_violation(mistake: Mistake) -> InvariantViolation {
     for seed in 1..=100 {
         if let Some(violation) = run::<true>(mistake, seed, 10) {
             println!("seed {seed}: {violation}");
-            assert_eq!(run::<true>(NoMistake, seed, 10), None);
+            assert_eq!(run::<true>(Nothing, seed, 10), None);
             return violation;
         }
     }

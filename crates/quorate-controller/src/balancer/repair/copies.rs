@@ -277,7 +277,8 @@ mod tests {
 
     #[test]
     fn a_copy_stalls_unless_its_largest_size_keeps_growing() {
-        let table: [(fn(u64) -> u64, _); 6] = [
+        type Growth = fn(u64) -> u64;
+        let table: [(Growth, _); 6] = [
             (|_| 0, Some(300)),
             (|second| second, None),
             // 16 MiB in 288 s are just enough, and 16 MiB in 304 s are not.
