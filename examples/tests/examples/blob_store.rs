@@ -274,10 +274,17 @@ async fn restart_each_node(processes: &mut Processes, clients: &Clients) {
 async fn replace_a_node(processes: &mut Processes, clients: &Clients) {
     processes.start(14);
     wait_until("the new node runs", || clients.is_active(14)).await;
+
+    // The controller would undo the removal, so the command refuses until it no longer rebalances.
+    let remove = "rebalance --remove-brokers 11 --execute --bootstrap-controller @";
+    assert_eq!(processes.run_with_exit_code(remove, 1), "");
+    processes.run(
+        "configs --cluster --set quorate.balancer.rebalance.enable=false --bootstrap-controller @",
+    );
+
     processes.run("rebalance --execute --bootstrap-controller @");
     wait_until("the new node has its share", || clients.replica_count(14) == 6).await;
-
-    processes.run("rebalance --remove-brokers 11 --execute --bootstrap-controller @");
+    processes.run(remove);
     wait_until("the drained node is empty", || clients.replica_count(11) == 0).await;
     processes.stop(11);
 

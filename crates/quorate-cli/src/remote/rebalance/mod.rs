@@ -129,6 +129,15 @@ impl Rebalance {
         if !client.uses_controllers() && options.removed.iter().any(|id| !cluster.has_broker(*id)) {
             cluster.read_fenced_brokers(client);
         }
+        // Exit code 0 would promise that the broker is empty.
+        if let Some(id) =
+            options.removed.iter().find(|id| self.execute && cluster.is_refilled(**id))
+        {
+            bail!(
+                "the controller rebalances, and would fill broker {id} again. Run `quorate brokers drain {id}` instead"
+            );
+        }
+
         let plan = RebalancePlan::new(&mut cluster, &options)?;
         if !self.source.has_controllers() && !self.json {
             output::print_error(NO_CONTROLLERS);

@@ -171,6 +171,16 @@ impl ClusterLayout {
         has_repair || settings.is_rebalancing()
     }
 
+    /// Whether the controller's rebalancing would give replicas to this broker if it were empty.
+    pub fn is_refilled(&self, id: i32) -> bool {
+        self.image.as_ref().is_some_and(|image| {
+            let broker = image.broker(NodeId(id));
+            image.balancer_settings().is_rebalancing()
+                && self.mark(id).is_none()
+                && broker.is_some_and(|broker| broker.is_active() && broker.is_placeable())
+        })
+    }
+
     /// The mark of a broker. A marked broker gets no replicas, and is not elected.
     pub fn mark(&self, id: i32) -> Option<BrokerMark> {
         self.image.as_ref()?.broker_mark(NodeId(id))
