@@ -486,8 +486,11 @@ fn full_brokers(input: &RepairInput) -> Vec<(NodeId, u64, u64)> {
         let disk = input.disks.measurement(id)?;
         let space = disk.space;
 
-        // Paused copies are taken back, which frees their bytes.
-        let paused = disk.copies.values().filter(|copy| copy.is_paused).map(|copy| copy.bytes);
+        // A paused copy is taken back, which frees its bytes, unless its partition has no leader.
+        let has_leader =
+            |id| input.image.topics().partition(id).is_some_and(|state| state.leader.is_some());
+        let paused = disk.copies.iter().filter(|(id, copy)| copy.is_paused && has_leader(**id));
+        let paused = paused.map(|(_, copy)| copy.bytes);
         let freed = paused.chain(leaving_bytes.get(&id).copied());
         let soon_free = freed.fold(space.available_bytes, u64::saturating_add);
 
