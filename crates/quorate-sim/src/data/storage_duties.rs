@@ -35,6 +35,9 @@ const IDLE: &[NodeId] = &[];
 /// The entries of a long log. Whatever the format, it has at least one byte for each entry.
 const LONG: usize = 40;
 
+const COMBINATIONS: [(bool, bool); 4] =
+    [(true, false), (false, false), (true, true), (false, true)];
+
 /// Returns the first duty that the storage neglects. Later stories rely on the earlier duties.
 pub(super) fn check<R: Replication>() -> CheckResult {
     let duties: [(_, fn() -> Outcome); 13] = [
@@ -44,11 +47,11 @@ pub(super) fn check<R: Replication>() -> CheckResult {
         ("`recover` ignores the metadata log", ignores_metadata_log::<R>),
         ("`recover` returns each copy, and `assign` chooses one", returns_each_copy::<R>),
         ("damage after a clean stop is reported, not removed", reports_damage::<R>),
+        ("a removed replica is stopped and gone", forgets_removed::<R>),
         (
             "`remove` accepts a replica that has failed or was never assigned",
             removes_unassigned::<R>,
         ),
-        ("a removed replica is stopped and gone", forgets_removed::<R>),
         ("`remove` deletes the records of a deleted or moved replica", deletes_records::<R>),
         ("`remove` quarantines the records of an unknown replica", quarantines_records::<R>),
         ("a quarantine overwrites nothing", keeps_earlier_quarantine::<R>),
@@ -161,16 +164,22 @@ fn reports_damage<R: Replication>() -> Outcome {
     let id = partition(0);
     let written = broker.create(id, FIRST, LONG)?;
     let path = broker.stop_and_damage()?;
+    let damaged = succeeds("the disk", broker.files.read_all(&path, u64::MAX))?;
 
     // Any error tells the broker of the damage.
-    let Ok(found) = broker.restart(true, &[id]) else {
-        return Ok(());
-    };
-    require(found[FIRST] == [id], "the damaged replica was not returned")?;
-    let is_reported = broker.assign(id, FIRST, IDLE).is_err();
-    let detail =
-        format!("{} has lost its last byte, and the log was cut without an error", path.display());
-    require(is_reported || broker.entries(id)? == written, &detail)
+    if let Ok(found) = broker.restart(true, &[id]) {
+        require(found[FIRST] == [id], "the damaged replica was not returned")?;
+        if broker.assign(id, FIRST, IDLE).is_ok() {
+            let detail = format!(
+                "{} has lost its last byte, and the log was cut without an error",
+                path.display()
+            );
+            return require(broker.entries(id)? == written, &detail);
+        }
+    }
+
+    let is_kept = broker.files.files().iter().any(|(_, bytes)| bytes.starts_with(&damaged));
+    require(is_kept, &format!("{} was cut before its damage was reported", path.display()))
 }
 
 fn removes_unassigned<R: Replication>() -> Outcome {
@@ -179,6 +188,11 @@ fn removes_unassigned<R: Replication>() -> Outcome {
         broker.create(partition(0), FIRST, 3)?;
         broker.stop_and_restart(&[])?;
         broker.remove(partition(0), FIRST, reason)?;
+        let found = broker.stop_and_restart(&[])?;
+        require(
+            found[FIRST].is_empty(),
+            &format!("the replica remains after a removal as {reason:?}"),
+        )?;
 
         // An `assign` that fails, for example without a free descriptor, may not create any file.
         broker.remove(partition(1), FIRST, reason)?;
@@ -228,8 +242,13 @@ fn forgets_removed<R: Replication>() -> Outcome {
 
 fn deletes_records<R: Replication>() -> Outcome {
     for reason in [RemovalReason::Deleted, RemovalReason::Moved] {
-        for is_open in [true, false] {
-            let remain = records_remain::<R>(|broker| broker.remove_first(is_open, reason))?;
+        for (is_open, has_checkpoint) in COMBINATIONS {
+            let remain = records_remain::<R>(has_checkpoint, |broker| {
+                broker.remove_first(is_open, reason)?;
+
+                // A storage may only mark the files at first, as Kafka does.
+                broker.stop_and_restart(&[]).map(drop)
+            })?;
             require(!remain, &format!("the records are still on the disk after {reason:?}"))?;
         }
     }
@@ -237,43 +256,62 @@ fn deletes_records<R: Replication>() -> Outcome {
 }
 
 fn quarantines_records<R: Replication>() -> Outcome {
-    for is_open in [true, false].into_iter().filter(|_| R::CAN_QUARANTINE) {
-        let remain = records_remain::<R>(|broker| {
-            broker.remove_first(is_open, RemovalReason::Unknown)?;
+    check_quarantine::<R>("are gone, although they may be the last copy", |broker, is_open| {
+        broker.remove_first(is_open, RemovalReason::Unknown)?;
 
-            // Records that were durable must stay so, also if the quarantine copies them.
-            if !is_open {
-                broker.close()?;
-                broker.files.crash(Crash::LoseUnsynced);
-                broker.restart(true, &[])?;
-            }
-            Ok(())
-        })?;
-        require(remain, "the records are gone, although they may be the last copy")?;
-    }
-    Ok(())
+        // Records that were durable must stay so, also if the quarantine copies them.
+        if !is_open {
+            broker.close()?;
+            broker.files.crash(Crash::LoseUnsynced);
+            broker.restart(true, &[])?;
+        }
+        Ok(())
+    })
 }
 
 fn keeps_earlier_quarantine<R: Replication>() -> Outcome {
-    for has_restart in [false, true].into_iter().filter(|_| R::CAN_QUARANTINE) {
-        let remain = records_remain::<R>(|broker| {
+    check_quarantine::<R>(
+        "were replaced by the partition's next quarantine",
+        |broker, has_restart| {
             broker.remove(partition(0), FIRST, RemovalReason::Unknown)?;
             if has_restart {
                 broker.stop_and_restart(&[])?;
             }
             broker.create(partition(0), FIRST, 1)?;
+            broker.checkpoint_and_trim(partition(0));
             broker.remove(partition(0), FIRST, RemovalReason::Unknown)
-        })?;
-        require(remain, "the second quarantine of a partition has replaced the first")?;
+        },
+    )
+}
+
+/// Checks that both variants of `story` keep the records of a log, and those of a checkpoint.
+fn check_quarantine<R: Replication>(
+    failure: &str,
+    story: impl Fn(&mut Broker<R>, bool) -> Outcome,
+) -> Outcome {
+    for (variant, has_checkpoint) in COMBINATIONS.into_iter().filter(|_| R::CAN_QUARANTINE) {
+        // Without a state, the trimming itself removes the records.
+        if has_checkpoint && !records_remain::<R>(true, |_| Ok(()))? {
+            continue;
+        }
+        let remain = records_remain::<R>(has_checkpoint, |broker| story(broker, variant))?;
+        let place = if has_checkpoint { "checkpoint" } else { "log" };
+        require(remain, &format!("the records of the {place} {failure}"))?;
     }
     Ok(())
 }
 
 /// Whether the records of the first partition are still on the disk after `story` and a clean stop.
-fn records_remain<R: Replication>(story: impl Fn(&mut Broker<R>) -> Outcome) -> Outcome<bool> {
+fn records_remain<R: Replication>(
+    has_checkpoint: bool,
+    story: impl Fn(&mut Broker<R>) -> Outcome,
+) -> Outcome<bool> {
     let bytes_after = |entries| -> Outcome<usize> {
         let mut broker = Broker::<R>::start()?;
         broker.create(partition(0), FIRST, entries)?;
+        if has_checkpoint {
+            broker.checkpoint_and_trim(partition(0));
+        }
         story(&mut broker)?;
         broker.close()?;
 
@@ -285,12 +323,16 @@ fn records_remain<R: Replication>(story: impl Fn(&mut Broker<R>) -> Outcome) -> 
 }
 
 fn syncs_removal<R: Replication>() -> Outcome {
-    for reason in reasons::<R>() {
+    for (reason, is_open) in reasons::<R>().flat_map(|reason| [(reason, true), (reason, false)]) {
         let mut broker = Broker::<R>::start()?;
         let id = partition(0);
         broker.create(id, FIRST, 3)?;
-        broker.stop_and_restart(&[id])?;
-        broker.assign(id, FIRST, IDLE)?;
+        if is_open {
+            broker.stop_and_restart(&[id])?;
+            broker.assign(id, FIRST, IDLE)?;
+        } else {
+            broker.stop_and_restart(&[])?;
+        }
 
         broker.remove(id, FIRST, reason)?;
         let written = broker.create(id, FIRST, 1)?;
@@ -313,8 +355,10 @@ fn measures<R: Replication>() -> Outcome {
             return Ok(());
         };
 
-        // A storage may leave out small files, such as indexes.
+        // A storage may leave out its headers and indexes, which are larger than these tiny
+        // records.
         let growth = long_bytes.saturating_sub(short_bytes);
+        let least = (growth / 2).min(LONG as u64 - 1);
         let sizes = &long.replica_bytes;
         let detail = format!(
             "the files of the second of three replicas have grown by {growth} bytes, and the sizes \
@@ -322,17 +366,14 @@ fn measures<R: Replication>() -> Outcome {
             short.replica_bytes
         );
         require(sizes.len() == 3 && short.replica_bytes.len() == 3, &detail)?;
-        require(sizes[1].saturating_sub(short.replica_bytes[1]) >= growth / 2, &detail)?;
+        require(sizes[1].saturating_sub(short.replica_bytes[1]) >= least, &detail)?;
 
         let used = short.space.available_bytes.saturating_sub(long.space.available_bytes);
         let detail = format!(
             "the files have grown by {growth} bytes, and the space has changed from {:?} to {:?}",
             short.space, long.space
         );
-        require(
-            used >= growth / 2 && long.space.available_bytes <= long.space.total_bytes,
-            &detail,
-        )?;
+        require(used >= least && long.space.available_bytes <= long.space.total_bytes, &detail)?;
     }
     Ok(())
 }

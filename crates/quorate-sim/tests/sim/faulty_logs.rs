@@ -30,7 +30,9 @@ enum Mistake {
     DeletesForeignFiles,
     ReturnsOneCopy,
     RepairsAfterCleanStop,
+    CutsBeforeReporting,
     NeedsFileToRemove,
+    QuarantinesOnlyOpenLogs,
     KeepsRemovedOpen,
     RecoversQuarantined,
     AlwaysQuarantines,
@@ -122,6 +124,10 @@ impl Storage {
             !directory.was_closed_cleanly() || matches!(mistake, RepairsAfterCleanStop | SkipsSync);
         let entries: Vec<LogEntry> = match serde_json::from_slice(&bytes) {
             Err(_) if bytes.is_empty() || may_repair => Vec::new(),
+            Err(error) if mistake == CutsBeforeReporting => {
+                file.truncate(0)?;
+                return Err(error.into());
+            }
             parsed => parsed?,
         };
         let dropped = entries.get(entries.len() / 2).filter(|_| mistake == DropsOlderHalf);
@@ -192,7 +198,8 @@ impl ReplicaStorage for Storage {
         reason: RemovalReason,
     ) -> io::Result<()> {
         let mistake = mistake_in(directory);
-        if mistake == IgnoresRemovals {
+        let is_unopened = reason == RemovalReason::Unknown && !self.replicas.contains_key(&id);
+        if mistake == IgnoresRemovals || (mistake == QuarantinesOnlyOpenLogs && is_unopened) {
             return Ok(());
         }
         if mistake != KeepsRemovedOpen
@@ -327,7 +334,9 @@ fn each_neglected_duty_of_a_storage_is_named() {
         (DeletesForeignFiles, "ignores the metadata log"),
         (ReturnsOneCopy, "returns each copy"),
         (RepairsAfterCleanStop, "damage after a clean stop"),
+        (CutsBeforeReporting, "damage after a clean stop"),
         (NeedsFileToRemove, "was never assigned"),
+        (QuarantinesOnlyOpenLogs, "was never assigned"),
         (IgnoresRemovals, "stopped and gone"),
         (KeepsRemovedOpen, "stopped and gone"),
         (RecoversQuarantined, "stopped and gone"),
