@@ -143,18 +143,19 @@ impl ReplicaStorage for Storage {
             hosted.replica.lock().close()?;
         }
 
-        // An `assign` that has failed may not have created the file.
-        let path = log_path(id, dir);
-        if !self.files.exists(&path) {
-            return Ok(());
-        }
-
         // `Log::open` syncs the directory before the next log is used. A sync here would need a
         // free descriptor, and its failure would stop the node.
+        let path = log_path(id, dir);
         let mut strays = (1..).map(|number| path.with_extension(format!("{number}-stray")));
-        match strays.find(|stray| !self.files.exists(stray)) {
+        let removed = match strays.find(|stray| !self.files.exists(stray)) {
             Some(unused) if reason == RemovalReason::Unknown => self.files.rename(&path, &unused),
             _ => self.files.remove(&path),
+        };
+
+        // An `assign` that has failed may not have created the file.
+        match removed {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
         }
     }
 

@@ -120,7 +120,10 @@ fn slow_no_repair_loses_an_acknowledged_blob() {
     for seed in 1..=2 {
         let report = data::run::<Simulated>(seed, options);
         assert!(report.violation.is_none(), "{report}");
-        assert!(report.stats.replaced_replicas > 0 && report.stats.lost.total() == 0, "{report}");
+
+        // In these runs an operator also forces elections, which give up blobs on purpose.
+        let lost = report.stats.lost;
+        assert!(report.stats.replaced_replicas > 0 && lost.total() == lost.forced, "{report}");
     }
 }
 
