@@ -56,6 +56,7 @@ impl StorageJob {
         let mut found = Vec::new();
         let mut described = Vec::new();
         let mut measured = Ok(None);
+
         match self.0 {
             Job::Recover { directories, assigned } => {
                 for directory in &directories {
@@ -71,6 +72,7 @@ impl StorageJob {
                     let remove = || storage.remove(*partition, directory, *reason);
                     call(directory, format_args!("remove {partition}"), remove);
                 }
+
                 for replica in assigned {
                     assign(storage, &replica);
                     if replica.description.is_some() {
@@ -88,6 +90,7 @@ impl StorageJob {
                 }
             }
         }
+
         StorageJobResult { found, described, measured }
     }
 }

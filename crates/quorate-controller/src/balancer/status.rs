@@ -432,10 +432,12 @@ impl fmt::Display for BalancerEvent {
                 }
                 Ok(())
             }
+
             BalancerEvent::Blocked { obstacles } => {
                 write!(f, "the balancer leaves something undone: {}", obstacles.join(" "))
             }
             BalancerEvent::PlanFailed { reason } => write!(f, "the balancer has failed: {reason}"),
+
             BalancerEvent::CopiesStalled { count, examples } => write!(
                 f,
                 "the copies of {count} replica(s) have exceeded their timeout, such as {}; check the \
@@ -448,6 +450,7 @@ impl fmt::Display for BalancerEvent {
                  are full, such as {}",
                 join_copies(examples)
             ),
+
             BalancerEvent::BrokersDead { brokers } => {
                 write!(
                     f,
