@@ -211,6 +211,10 @@ spec:
       backoffLimit: 1
       activeDeadlineSeconds: 600
       template:
+        metadata:
+          labels:
+            # The optional network policy admits this label.
+            app.kubernetes.io/name: quorate-backup
         spec:
           restartPolicy: Never
           automountServiceAccountToken: false

@@ -17,6 +17,7 @@ from .steps import check
 DEPLOY = ROOT / "deploy"
 COMPOSE_FILE = DEPLOY / "compose.yaml"
 MANIFEST = DEPLOY / "kubernetes" / "quorate.yaml"
+NETWORK_POLICY = DEPLOY / "kubernetes" / "network-policy.yaml"
 SERVICE_MANIFEST = ROOT / "examples" / "tenant_service" / "kubernetes.yaml"
 UNIT = DEPLOY / "systemd" / "quorate.service"
 NAMESPACE = "streams"

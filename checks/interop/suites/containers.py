@@ -9,7 +9,7 @@ import urllib.request
 
 from harness import containers
 from harness.clients import HOME, SCRIPTS
-from harness.containers import COMPOSE_FILE, MANIFEST, SERVICE_MANIFEST, UNIT, LocalEngine
+from harness.containers import COMPOSE_FILE, MANIFEST, NETWORK_POLICY, SERVICE_MANIFEST, UNIT, LocalEngine
 from harness.procs import run, wait_for_value, wait_until
 from harness.steps import Skipped, check, step
 
@@ -75,11 +75,27 @@ class ContainersSuite:
 
     @step("the manifests follow the schemas of Kubernetes, without unknown fields")
     def kubernetes_schema(self):
-        for manifest in (MANIFEST, SERVICE_MANIFEST):
+        for manifest in (MANIFEST, NETWORK_POLICY, SERVICE_MANIFEST):
             out = self.run_linter(
                 "kubernetes-validate", "--strict", "--kubernetes-version", KUBERNETES_VERSION, manifest
             )
             check(out.count(" passed ") == len(self.read_yaml(manifest)), out)
+
+    @step("the network policy selects the controllers, admits them and the backup job, and leaves only HTTP open")
+    def network_policy(self):
+        specs = {document["kind"]: document.get("spec") for document in self.read_yaml(MANIFEST)}
+        controller = specs["StatefulSet"]["template"]
+        backup = specs["CronJob"]["jobTemplate"]["spec"]["template"]
+        ports = {port["name"]: port["containerPort"] for port in controller["spec"]["containers"][0]["ports"]}
+
+        [policy] = [document["spec"] for document in self.read_yaml(NETWORK_POLICY)]
+        sources = {port["port"]: rule.get("from") for rule in policy["ingress"] for port in rule["ports"]}
+        check(policy["podSelector"]["matchLabels"] == controller["metadata"]["labels"], policy["podSelector"])
+        check(sources.keys() == set(ports.values()) and sources[ports["http"]] is None, sources)
+
+        admitted = [source["podSelector"]["matchLabels"] for source in sources[ports["controller"]]]
+        expected = [controller["metadata"]["labels"], backup["metadata"]["labels"], {"quorate-client": "true"}]
+        check(admitted == expected, admitted)
 
     @step("systemd-analyze finds nothing wrong with the unit")
     def unit_is_valid(self):
