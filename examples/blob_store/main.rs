@@ -10,6 +10,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
+use std::fs;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -17,9 +18,10 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::{Parser, Subcommand};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
 use quorate::routing::Routes;
 use quorate::types::{NodeId, Offset, WallTime};
-use quorate::{BrokerSpec, ControllerSpec, ManagerClient, ObserverSpec};
+use quorate::{BrokerSpec, ClientSecurity, ControllerSpec, ManagerClient, ObserverSpec};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
@@ -27,12 +29,18 @@ use self::control::{BUCKETS, BucketRequest, Buckets, plugins};
 use self::protocol::Peers;
 use self::router::Router;
 
+const AUTHORITY_FILE: &str = "tls/ca.pem";
+
 /// A replicated blob store. It also has the commands of `quorate`, such as `rebalance`.
 #[derive(Parser)]
 struct Args {
     /// The addresses of the controllers 1, 2 and 3
     #[arg(long, default_value = "127.0.0.1:7301,127.0.0.1:7302,127.0.0.1:7303")]
     controllers: String,
+    /// A PEM file with the key and the certificate of this process, signed by tls/ca.pem. With it,
+    /// the controllers require certificates and enforce ACLs
+    #[arg(long)]
+    key: Option<PathBuf>,
     #[command(subcommand)]
     command: Command,
 }
@@ -75,21 +83,30 @@ enum ClientCommand {
 }
 
 fn main() -> anyhow::Result<ExitCode> {
-    let Args { controllers, command } = Args::parse();
+    let Args { controllers, key, command } = Args::parse();
+    let security = match &key {
+        Some(key) => ClientSecurity::from_pem(&fs::read(AUTHORITY_FILE)?, Some(&fs::read(key)?))?,
+        None => ClientSecurity::default(),
+    };
+    let observer = ObserverSpec::new(&controllers)?.with_client_security(security.clone());
+
     match command {
         // With the plugins, `rebalance` obeys the rules of our placer.
         Command::Quorate(_) => Ok(quorate_cli::run(plugins())),
         Command::Controller { id, directory } => {
-            run(run_controller(NodeId(id), directory, &controllers))
+            run(run_controller(NodeId(id), directory, &controllers, key))
         }
         Command::Node { id, directory, address, disk, capacity, rack } => {
-            let mut spec = BrokerSpec::new(NodeId(id), directory, &controllers)?;
+            let mut spec = BrokerSpec::new(NodeId(id), directory, &controllers)?
+                .with_client_security(security);
             spec.rack = rack;
             run(run_node(spec.with_label("disk", disk), &address, capacity))
         }
-        Command::Watch => run(watch(&controllers)),
+        Command::Watch => run(watch(observer)),
         Command::Client(command) => run(async {
-            let result = timeout(Duration::from_secs(15), run_client(command, &controllers)).await;
+            let manager = ManagerClient::new(&controllers)?.with_client_security(security);
+            let client = run_client(command, manager, observer);
+            let result = timeout(Duration::from_secs(15), client).await;
             result.context("the command has not succeeded, but may still take effect")?
         }),
     }
@@ -101,7 +118,12 @@ fn run(task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCod
     Ok(ExitCode::SUCCESS)
 }
 
-async fn run_controller(id: NodeId, directory: PathBuf, controllers: &str) -> anyhow::Result<()> {
+async fn run_controller(
+    id: NodeId,
+    directory: PathBuf,
+    controllers: &str,
+    key: Option<PathBuf>,
+) -> anyhow::Result<()> {
     let mut spec = ControllerSpec::new(id, directory, controllers)?;
     spec.config.plugins = plugins();
     spec.config.broker_session_timeout = Duration::from_secs(2);
@@ -109,6 +131,14 @@ async fn run_controller(id: NodeId, directory: PathBuf, controllers: &str) -> an
     // A real store waits for longer than the restart of a machine takes.
     spec.config.replace_after = Some(Duration::from_secs(10));
     spec.config.rebalance = true;
+
+    if let Some(key) = key {
+        let super_users = ["CN=controller", "CN=admin"].map(Principal::user);
+        spec = spec.with_tls_files(key, AUTHORITY_FILE)?;
+        spec.config.authorizer = Some(AuthorizerConfig::new(super_users));
+        spec.config.plugins = plugins().with_manager_acl_topic("quorate:manager");
+    }
+
     let controller = spec.start().await?;
 
     wait_for_stop(controller.stopped()).await?;
@@ -138,9 +168,12 @@ async fn wait_for_stop(stopped: impl Future<Output = ()>) -> anyhow::Result<()> 
     Ok(())
 }
 
-async fn run_client(command: ClientCommand, controllers: &str) -> anyhow::Result<()> {
-    let manager = ManagerClient::<Buckets>::new(controllers)?;
-    let routes = Routes::follow(controllers).await?;
+async fn run_client(
+    command: ClientCommand,
+    manager: ManagerClient<Buckets>,
+    observer: ObserverSpec,
+) -> anyhow::Result<()> {
+    let routes = Routes::start(observer).await?;
     let router = Router { routes: routes.clone(), peers: Peers::default() };
     match command {
         ClientCommand::Create { bucket, expires_at } => {
@@ -164,8 +197,8 @@ async fn run_client(command: ClientCommand, controllers: &str) -> anyhow::Result
     Ok(())
 }
 
-async fn watch(controllers: &str) -> anyhow::Result<()> {
-    let mut observer = ObserverSpec::new(controllers)?.start().await?;
+async fn watch(spec: ObserverSpec) -> anyhow::Result<()> {
+    let mut observer = spec.start().await?;
     while let Some(update) = observer.next().await {
         for change in update?.delta.table(BUCKETS) {
             match change {

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A broker has one request pending at a time. That request contains the pending changes of all
-//!   partitions.
+//!   partitions, up to a limit of its size.
 //! - A partition has at most one pending change. A second change is rejected until the first is
 //!   resolved.
 //! - A change stays pending until the controller responds to it, however long that takes, or until
@@ -123,6 +123,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The timeout of a request (`controller.socket.timeout.ms`).
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The most topics, partitions and ISR members in one request. A controller closes the connection
+/// of a broker without CLUSTER_ACTION whose request is much larger.
+const MAX_REQUEST_ENTRIES: usize = 100_000;
+
 /// Sends a broker's ISR changes. See the [module](self).
 #[derive(Debug)]
 pub struct AlterPartitionManager {
@@ -238,7 +242,13 @@ impl AlterPartitionManager {
 
     fn send(&mut self, now: MonoTime) {
         let Some(epoch) = self.epoch else { return };
-        let pending: Vec<_> = self.pending.iter().collect();
+
+        let mut entry_count = 0;
+        let fitting = self.pending.iter().take_while(|(_, pending)| {
+            entry_count += 2 + pending.change.isr.len();
+            entry_count <= MAX_REQUEST_ENTRIES
+        });
+        let pending: Vec<_> = fitting.collect();
         let request = AlterPartitionRequest {
             broker_id: self.broker.0,
             broker_epoch: epoch.0,

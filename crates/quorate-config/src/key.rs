@@ -54,6 +54,9 @@ pub struct ConfigKey {
     pub is_internal: bool,
     /// The node settings that provide the default of this key, in order of precedence.
     pub synonyms: &'static [ConfigSynonym],
+    /// The maximum size of a new value of a topic or a group, in bytes. A controller checks it when
+    /// the value changes. [`parse`](Self::parse) does not, so longer stored values stay valid.
+    pub max_value_bytes: usize,
     /// How a key of nodes can be changed while they run. It has no meaning in other scopes.
     pub(crate) update_mode: UpdateMode,
     /// Whether a node applies the validator to a dynamic value, too.
@@ -76,7 +79,12 @@ pub enum UpdateMode {
 }
 
 impl ConfigKey {
-    /// A key of your own, without a default. The key accepts all values of its type.
+    /// The usual limit of a value of a topic or a group. Kafka allows 32 KB even for a number,
+    /// which can have leading zeros, and every use of a value parses or copies it.
+    pub const DEFAULT_MAX_VALUE_BYTES: usize = 256;
+
+    /// A key of your own, without a default. The key accepts all values of its type, up to
+    /// [256 bytes](Self::with_max_value_bytes).
     ///
     /// ```
     /// use quorate_config::{ConfigKey, ConfigType, Validator};
@@ -94,6 +102,7 @@ impl ConfigKey {
             validator: Validator::Any,
             is_internal: false,
             synonyms: &[],
+            max_value_bytes: ConfigKey::DEFAULT_MAX_VALUE_BYTES,
             update_mode: UpdateMode::ReadOnly,
             is_checked_if_dynamic: false,
         }
@@ -109,6 +118,14 @@ impl ConfigKey {
     #[must_use]
     pub const fn with_validator(self, validator: Validator) -> ConfigKey {
         ConfigKey { validator, ..self }
+    }
+
+    /// The same key with another [limit](Self::max_value_bytes) for its values. Kafka's limit of
+    /// 32,767 characters applies too. Whoever may create a topic can make your placer read such a
+    /// value for every placement, so allow no more than you need.
+    #[must_use]
+    pub const fn with_max_value_bytes(self, max_value_bytes: usize) -> ConfigKey {
+        ConfigKey { max_value_bytes, ..self }
     }
 
     /// Whether this node setting can be changed at run time.

@@ -74,6 +74,7 @@ fn parse_key(line: &'static str) -> Option<ConfigKey> {
         },
         is_internal: false,
         synonyms: &[],
+        max_value_bytes: ConfigKey::DEFAULT_MAX_VALUE_BYTES,
         update_mode: UpdateMode::ReadOnly,
         is_checked_if_dynamic: true,
     };
@@ -82,6 +83,7 @@ fn parse_key(line: &'static str) -> Option<ConfigKey> {
     for attribute in fields.next().unwrap_or_default().split_whitespace() {
         match attribute {
             "internal" => key.is_internal = true,
+            "long" => key.max_value_bytes = usize::MAX,
             "cluster" => key.update_mode = UpdateMode::ClusterWide,
             "broker" => key.update_mode = UpdateMode::PerBroker,
             "listener" => key.update_mode = UpdateMode::PerListener,

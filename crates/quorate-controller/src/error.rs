@@ -2,6 +2,7 @@
 
 use quorate_engine::EarlyReturn;
 use quorate_metadata::{PartitionId, TableError};
+use quorate_types::__private::shorten;
 use quorate_types::ErrorCode;
 
 /// The maximum length of a message. Messages can contain long names from the request, but strings
@@ -23,9 +24,7 @@ impl ApiError {
     pub fn new(code: ErrorCode, message: impl Into<String>) -> ApiError {
         let mut message = message.into();
         if message.len() > MAX_ERROR_MESSAGE_BYTES {
-            let ends = |end: &usize| message.is_char_boundary(*end);
-            message.truncate((0..=MAX_ERROR_MESSAGE_BYTES).rfind(ends).unwrap_or_default());
-            message.push('…');
+            message = shorten(&message, MAX_ERROR_MESSAGE_BYTES).into_owned();
         }
         ApiError { code, message: Some(message) }
     }

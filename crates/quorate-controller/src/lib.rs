@@ -157,6 +157,9 @@ pub use replication::replica_assignment::usable_brokers;
 #[doc(hidden)]
 pub mod __private {
     pub use crate::acls::describe_acls;
+    pub use crate::acls::node_identity::{
+        NodeDenial, check_node_identity, check_node_request, sending_node,
+    };
     pub use crate::acls::required_operations::{
         acl_operation_name, cluster_authorization_error, denied_cluster_operation,
         required_cluster_operation,
@@ -167,13 +170,14 @@ pub mod __private {
         DescribeConfigsContext, ROOT_LOGGER, TopicConfigResolver, alter_broker_loggers,
         describe_configs, is_sasl_key, is_tls_key,
     };
-    pub use crate::delegation_tokens::token_secret;
+    pub use crate::delegation_tokens::{MAX_TOKEN_PRINCIPAL_BYTES, find_token_id, token_secret};
     pub use crate::features::{
         DOWNGRADE_TO_NEWER_MESSAGE, UNKNOWN_UPGRADE_TYPE_MESSAGE, UPGRADE_TO_OLDER_MESSAGE,
         bootstrap_feature_level, bootstrap_records, check_feature_support, default_feature_levels,
         invalid_feature_update, nodes_in_service, take_kraft_version_update,
     };
     pub use crate::manager_state::worker_rank;
+    pub use crate::plugins::timer::describe_request;
     pub use crate::quorum_controller::command::{
         command_api_error, not_controller_error, queue_deadline,
     };

@@ -167,8 +167,9 @@ pub trait CommandHandler: ReplicatedState {
         let _ = (soft, command, response, end);
     }
 
-    /// Updates the soft state for a command that expired in the queue and is not handled. The
-    /// command still proves that its sender was alive.
+    /// Updates the soft state for a command that is not handled, because it has expired in the
+    /// queue, or is a heartbeat that has found the queue full. The command still proves that its
+    /// sender was alive.
     fn on_command_expired(
         &self,
         soft: &mut Self::SoftState,

@@ -129,12 +129,34 @@ impl<C: CommandHandler> Engine<C> {
                 #[cfg(feature = "tracing")]
                 crate::trace::log_queued(id, priority);
             }
-            Ok(Err(_)) => self.respond(id, Err(CommandError::QueueFull)),
+            Ok(Err(rejected)) => {
+                self.note_rejected_heartbeat(epoch, &rejected);
+                self.respond(id, Err(CommandError::QueueFull));
+            }
             Err(panic) => {
                 let error = EngineError::Command { epoch, id, cause: ErrorCause::Panicked(panic) };
                 self.outputs.push_back(EngineOutput::Error(error));
                 self.respond(id, Err(CommandError::Failed));
             }
+        }
+    }
+
+    /// A heartbeat that finds the queue full still shows that its sender is alive. Otherwise one
+    /// node could end the sessions of all others by flooding the queue.
+    fn note_rejected_heartbeat(&mut self, epoch: Epoch, rejected: &QueuedCommand<C::Command>) {
+        let EngineRole::Leader(leader) = &mut self.role else { return };
+        if rejected.priority != Priority::Heartbeat {
+            return;
+        }
+
+        let LeaderState { soft, speculative, .. } = &mut **leader;
+        let state = speculative.latest_state();
+        let noted =
+            catch_panic(|| self.controller.on_command_expired(soft, state, &rejected.command));
+        if let Err(panic) = noted {
+            let cause = ErrorCause::Panicked(panic);
+            let error = EngineError::Command { epoch, id: rejected.id, cause };
+            self.outputs.push_back(EngineOutput::Error(error));
         }
     }
 

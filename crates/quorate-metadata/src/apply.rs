@@ -3,11 +3,13 @@
 use quorate_engine::{ReplicatedState, TransactionMarker};
 use quorate_protocol::extensions::{Extension, SingleOwnerTopic};
 use quorate_protocol::records::{
-    ClearElrRecord, FeatureLevelRecord, MetadataRecord, TableEntryRecord, VersionedRecord,
+    ClearElrRecord, ConfigRecord, FeatureLevelRecord, MetadataRecord, TableEntryRecord,
+    VersionedRecord,
 };
-use quorate_types::{Offset, TopicId};
+use quorate_types::{NodeId, Offset, TopicId};
 
-use crate::{InvalidRecord, InvalidRecordKind, MetadataImage, Partition, PartitionId};
+use crate::balancing::BROKER_CONFIGS;
+use crate::{ConfigKind, InvalidRecord, InvalidRecordKind, MetadataImage, Partition, PartitionId};
 
 /// The state machine of Kafka's metadata log.
 ///
@@ -70,8 +72,16 @@ impl ReplicatedState for MetadataStateMachine {
 impl MetadataImage {
     fn apply(&mut self, record: &MetadataRecord, at: Offset) -> Result<(), InvalidRecordKind> {
         match record {
-            MetadataRecord::RegisterBroker(record) => self.cluster.register_broker(record, at),
-            MetadataRecord::UnregisterBroker(record) => self.cluster.unregister_broker(record),
+            MetadataRecord::RegisterBroker(record) => {
+                self.cluster.register_broker(record, at)?;
+                self.update_broker_settings(NodeId(record.broker_id));
+                Ok(())
+            }
+            MetadataRecord::UnregisterBroker(record) => {
+                self.cluster.unregister_broker(record)?;
+                self.update_broker_settings(NodeId(record.broker_id));
+                Ok(())
+            }
             MetadataRecord::BrokerRegistrationChange(record) => self.cluster.change_broker(record),
             MetadataRecord::FenceBroker(record) => {
                 self.cluster.set_broker_fenced(record.id, record.epoch, true)
@@ -111,7 +121,7 @@ impl MetadataImage {
 
     fn apply_infallible(&mut self, record: &MetadataRecord) {
         match record {
-            MetadataRecord::Config(record) => self.configs.set(record),
+            MetadataRecord::Config(record) => self.set_config(record),
             MetadataRecord::ClientQuota(record) => self.client_quotas.set(record),
             MetadataRecord::ProducerIds(record) => self.producer_ids.set(record),
             MetadataRecord::AccessControlEntry(record) => self.acls.add(record),
@@ -121,6 +131,17 @@ impl MetadataImage {
             // Some records do not affect the image: no-ops, the state of a migration from
             // ZooKeeper, and transaction markers, which the engine handles.
             _ => {}
+        }
+    }
+
+    fn set_config(&mut self, record: &ConfigRecord) {
+        self.configs.set(record);
+
+        if ConfigKind(record.resource_type) == ConfigKind::BROKER
+            && BROKER_CONFIGS.contains(&record.name.as_str())
+            && let Ok(id) = record.resource_name.parse()
+        {
+            self.update_broker_settings(NodeId(id));
         }
     }
 

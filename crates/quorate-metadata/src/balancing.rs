@@ -13,11 +13,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_protocol::extensions::BrokerLabels;
 use quorate_types::{Address, DiskSpace, NodeId};
 
+use crate::shards::WorkerInfo;
 use crate::{ConfigKind, ConfigResource, MetadataImage};
 
 /// The labels that an operator gives one broker, such as `zone=a,disk=ssd`.
@@ -78,8 +80,9 @@ pub const DEFAULT_WEIGHT: u32 = 100;
 
 const WEIGHTS: RangeInclusive<u32> = 1..=1_000_000;
 
-/// Labels are parsed for each placement, so their text is limited.
+/// Every node keeps the labels of all nodes, and a placer compares them in each call.
 const MAX_LABELS_BYTES: usize = 4096;
+const MAX_LABELS: usize = 64;
 
 /// The address must fit into the registration together with the labels.
 const MAX_ADDRESS_BYTES: usize = 1024;
@@ -126,12 +129,18 @@ impl fmt::Display for BrokerMark {
 #[non_exhaustive]
 pub struct BrokerSettings {
     /// The labels from the node's registration, overridden by the labels in [`LABELS_CONFIG`].
-    pub labels: BTreeMap<String, String>,
+    pub labels: Arc<BTreeMap<String, String>>,
     /// The weight, from 1 to 1,000,000. [`WEIGHT_CONFIG`] takes precedence over the node's
     /// registration. The default is [`DEFAULT_WEIGHT`].
     pub weight: u32,
     /// The node's mark.
     pub mark: Option<BrokerMark>,
+}
+
+impl Default for BrokerSettings {
+    fn default() -> BrokerSettings {
+        BrokerSettings { labels: Arc::default(), weight: DEFAULT_WEIGHT, mark: None }
+    }
 }
 
 /// The work that remains on a broker or worker, which shows how far a drain has progressed.
@@ -287,6 +296,11 @@ impl BalancerSettings {
 impl MetadataImage {
     /// The labels, the weight and the mark of a broker or worker, which need not be registered.
     pub fn broker_settings(&self, id: NodeId) -> BrokerSettings {
+        self.broker_settings.get(&id).cloned().unwrap_or_default()
+    }
+
+    /// Derives the settings of a node again, after its registration or configuration has changed.
+    pub(crate) fn update_broker_settings(&mut self, id: NodeId) {
         let resource = broker_resource(id);
         let config = |key| self.configs().get(&resource, key);
 
@@ -296,14 +310,21 @@ impl MetadataImage {
         for (labels_key, weight_key) in
             [(REGISTERED_LABELS_CONFIG, REGISTERED_WEIGHT_CONFIG), (LABELS_CONFIG, WEIGHT_CONFIG)]
         {
-            labels.extend(
-                config(labels_key).and_then(|text| parse_labels(text).ok()).unwrap_or_default(),
-            );
+            if let Some(more) = config(labels_key).and_then(|text| parse_labels(text).ok()) {
+                Arc::make_mut(&mut labels).extend(more);
+            }
             weight = config(weight_key)
                 .and_then(|text| parse_number(text, WEIGHTS).ok())
                 .unwrap_or(weight);
         }
-        BrokerSettings { labels, weight, mark: config(MARK_CONFIG).and_then(BrokerMark::from_name) }
+
+        let mark = config(MARK_CONFIG).and_then(BrokerMark::from_name);
+        let settings = BrokerSettings { labels, weight, mark };
+        if settings == BrokerSettings::default() {
+            self.broker_settings.remove(&id);
+        } else {
+            self.broker_settings.insert(id, settings);
+        }
     }
 
     /// Where a broker or worker serves a protocol of your own. Kafka's listeners are in its
@@ -336,7 +357,7 @@ impl MetadataImage {
 
     /// The mark of a broker or worker.
     pub fn broker_mark(&self, id: NodeId) -> Option<BrokerMark> {
-        BrokerMark::from_name(self.configs().get(&broker_resource(id), MARK_CONFIG)?)
+        self.broker_settings.get(&id)?.mark
     }
 
     /// Whether the repair has declared the broker dead, because it was down for
@@ -349,21 +370,18 @@ impl MetadataImage {
     /// The ids that have a [`DEAD_CONFIG`], in an unspecified order. Another controller may have
     /// unfenced such a broker, which is then no longer [dead](Self::is_dead).
     pub fn stored_deaths(&self) -> impl Iterator<Item = NodeId> {
-        self.brokers_with_config(DEAD_CONFIG).map(|(id, _)| id)
+        self.configs().resources_of(ConfigKind::BROKER).filter_map(|resource| {
+            self.configs().get(resource, DEAD_CONFIG)?;
+            let id = NodeId(resource.name.parse().ok()?);
+            (*resource == broker_resource(id)).then_some(id)
+        })
     }
 
     /// The registered brokers and workers that have a mark, in an unspecified order.
     pub fn marked_brokers(&self) -> impl Iterator<Item = (NodeId, BrokerMark)> {
-        let marks = self.brokers_with_config(MARK_CONFIG);
-        marks.filter_map(|(id, mark)| Some((self.broker(id)?.id, BrokerMark::from_name(mark)?)))
-    }
-
-    fn brokers_with_config(&self, key: &'static str) -> impl Iterator<Item = (NodeId, &str)> {
-        self.configs().resources_of(ConfigKind::BROKER).filter_map(move |resource| {
-            let value = self.configs().get(resource, key)?;
-            let id = NodeId(resource.name.parse().ok()?);
-            (*resource == broker_resource(id)).then_some((id, value))
-        })
+        let settings = self.broker_settings.iter();
+        let marks = settings.filter_map(|(id, settings)| Some((*id, settings.mark?)));
+        marks.filter(|(id, _)| self.broker(*id).is_some())
     }
 
     /// Counts the work that remains on a broker or worker. The cost grows with the number of
@@ -436,7 +454,7 @@ fn check_value(broker: Option<NodeId>, key: &str, value: &str) -> Result<(), Str
         _ if broker.is_none() && BROKER_CONFIGS.contains(&key) => {
             Err("set it for one broker, not for all".to_owned())
         }
-        LABELS_CONFIG | REGISTERED_LABELS_CONFIG => parse_label_list(value).map(|_| ()),
+        LABELS_CONFIG | REGISTERED_LABELS_CONFIG => check_label_sizes(&parse_label_list(value)?),
         WEIGHT_CONFIG | REGISTERED_WEIGHT_CONFIG => parse_number(value, WEIGHTS).map(|_| ()),
         REGISTERED_ADDRESS_CONFIG if value.is_empty() || value.len() > MAX_ADDRESS_BYTES => {
             Err(format!("expected 1 to {MAX_ADDRESS_BYTES} bytes"))
@@ -449,6 +467,40 @@ fn check_value(broker: Option<NodeId>, key: &str, value: &str) -> Result<(), Str
         }
         _ => Ok(()),
     }
+}
+
+/// Validates the sizes in a worker's registration. `own` is what the same registration sets
+/// besides, and `rack` is its rack.
+///
+/// # Errors
+/// If the worker has more than 64 labels or 4,096 bytes of labels, or if its address or its rack
+/// has more than 1,024 bytes.
+pub fn check_worker_sizes(
+    worker: &WorkerInfo,
+    own: &BrokerLabels,
+    rack: Option<&str>,
+) -> Result<(), InvalidBalancingConfig> {
+    for (what, text) in [("address", worker.address.as_str()), ("rack", rack.unwrap_or_default())] {
+        if text.len() > MAX_ADDRESS_BYTES {
+            let reason = format!("the {what} has more than {MAX_ADDRESS_BYTES} bytes");
+            return Err(InvalidBalancingConfig(reason));
+        }
+    }
+
+    let mut labels = parse_labels(own.labels.as_deref().unwrap_or_default())?;
+    labels.extend(worker.labels.iter().map(|(name, value)| (name.clone(), value.clone())));
+    check_label_sizes(&labels).map_err(InvalidBalancingConfig)
+}
+
+/// The parser does not check this, so that a node keeps the labels that are already stored.
+fn check_label_sizes(labels: &BTreeMap<String, String>) -> Result<(), String> {
+    if labels.len() > MAX_LABELS {
+        return Err(format!("{} labels exceed the limit of {MAX_LABELS}", labels.len()));
+    }
+    if format_labels(labels).len() > MAX_LABELS_BYTES {
+        return Err(format!("the labels have more than {MAX_LABELS_BYTES} bytes"));
+    }
+    Ok(())
 }
 
 /// Parses a value of [`LABELS_CONFIG`]. Spaces around names and values are dropped.

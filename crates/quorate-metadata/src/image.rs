@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use im::OrdMap;
 use quorate_types::{NodeId, RecoveryPoint};
 
+use crate::balancing::BrokerSettings;
 use crate::{
     Acls, BrokerRegistration, ClientQuotas, Cluster, Configs, ControllerRegistration,
     DelegationTokens, Features, ProducerIds, ScramCredentials, Tables, Topics,
@@ -26,6 +28,9 @@ pub struct MetadataImage {
     pub(crate) scram: ScramCredentials,
     pub(crate) delegation_tokens: DelegationTokens,
     pub(crate) tables: Tables,
+    /// The settings that are not the defaults, derived from `cluster` and `configs`. A choice of an
+    /// owner reads them for every worker, and must neither parse nor copy their labels.
+    pub(crate) broker_settings: OrdMap<NodeId, BrokerSettings>,
     /// This comes from the header of a snapshot, and not from a record.
     pub(crate) last_recovery: Option<Arc<RecoveryPoint>>,
 }
@@ -44,6 +49,11 @@ impl MetadataImage {
     /// All registered brokers and workers, including fenced ones, in the order of their ids.
     pub fn brokers(&self) -> impl Iterator<Item = &BrokerRegistration> {
         self.cluster.brokers()
+    }
+
+    /// The number of registered brokers and workers, without iterating over them.
+    pub fn broker_count(&self) -> usize {
+        self.cluster.brokers.len()
     }
 
     /// The registration of a broker or worker, or `None` if the id is not registered.

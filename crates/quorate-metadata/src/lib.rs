@@ -101,9 +101,10 @@ pub use delta::{Delta, ImageSection, LocalChanges, LocalDelete, LocalReplica};
 pub use image::MetadataImage;
 pub use image_sections::{
     Acl, AclId, AclOperation, AclPermission, Acls, BrokerRegistration, ClientQuotas, Cluster,
-    ConfigChange, ConfigKind, ConfigResource, Configs, ControllerRegistration, DelegationToken,
-    DelegationTokens, Features, PatternType, ProducerIds, QuotaChange, QuotaEntity, QuotaValue,
-    RegisteredListener, ResourceType, ScramCredentials, TableKey, TableValue, Tables,
+    ConfigChange, ConfigKind, ConfigResource, ConfigValues, Configs, ControllerRegistration,
+    DelegationToken, DelegationTokens, Features, PatternType, ProducerIds, QuotaChange,
+    QuotaEntity, QuotaValue, RegisteredListener, ResourceType, ScramCredentials, TableKey,
+    TableValue, Tables,
 };
 pub use invalid_record::{InvalidRecord, InvalidRecordKind};
 pub use loader::{InvalidRecords, Loader, MetadataPublisher};

@@ -1,10 +1,12 @@
 //! The rules for names of topics.
 
+use quorate_types::__private::shorten_name;
+
 /// The maximum length, so that names of directories and files that contain it stay below 255
 /// characters.
 const MAX_TOPIC_NAME_LENGTH: usize = 249;
 
-/// Why a topic cannot have a name, with Kafka's message.
+/// Why a topic cannot have a name, with Kafka's message. A name is cut after 249 bytes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidTopicName {
@@ -46,9 +48,9 @@ pub fn check_topic_name(name: &str) -> Result<(), InvalidTopicName> {
     } else if matches!(name, "." | "..") {
         Err(InvalidTopicName::Reserved(name.to_owned()))
     } else if name.chars().count() > MAX_TOPIC_NAME_LENGTH {
-        Err(InvalidTopicName::TooLong(name.to_owned()))
+        Err(InvalidTopicName::TooLong(shorten_name(name).into_owned()))
     } else if !name.bytes().all(is_allowed) {
-        Err(InvalidTopicName::InvalidCharacter(name.to_owned()))
+        Err(InvalidTopicName::InvalidCharacter(shorten_name(name).into_owned()))
     } else {
         Ok(())
     }

@@ -359,6 +359,12 @@ pub trait Node {
         None
     }
 
+    /// Names the request in the last frame that the node has handled, with its sender, if the node
+    /// knows more than the frame's header says. The driver asks if that frame has taken long.
+    fn describe_last_request(&self) -> Option<String> {
+        None
+    }
+
     /// The current metrics, if the node has any. The metrics of the event loop come from the
     /// driver.
     fn metrics(&self, now: Now, event_loop: EventLoopMetrics) -> Option<Self::Metrics> {

@@ -55,6 +55,20 @@ pub trait ReplicaPlacer: Send + Sync {
         let _ = (topic, replicas);
         None
     }
+
+    /// For each of the `workers`, the count of [`check_rules`](Self::check_rules) for a shard that
+    /// this worker owns. The default calls that method once for each worker.
+    ///
+    /// A controller asks this for all workers before it chooses owners. Implement it only if
+    /// reading the topic's rules takes much longer than applying them, and return the same counts.
+    fn count_owner_violations(
+        &self,
+        topic: &dyn TopicDescriber,
+        workers: &[UsableBroker],
+    ) -> Vec<u32> {
+        let count = |worker| self.check_rules(topic, &[worker]).map_or(0, |found| found.count);
+        workers.iter().map(count).collect()
+    }
 }
 
 /// The partitions to place.

@@ -143,7 +143,10 @@ impl<N: Node> EventLoop<N> {
             let began = self.handle_input(input);
             let now = self.clock.mono();
             if let Some(api) = api {
-                self.slow_rounds.record_part(now.since(began), || format!("the request {api}"));
+                self.slow_rounds.record_part(now.since(began), || {
+                    let described = self.node.describe_last_request();
+                    described.unwrap_or_else(|| format!("the request {api}"))
+                });
             }
 
             if now.since(start) >= MAX_ROUND_TIME {

@@ -15,6 +15,13 @@ use crate::connection::EncryptedStream;
 #[derive(Debug, Clone)]
 pub enum ServerTls {}
 
+impl ServerTls {
+    /// Whether the listener refuses clients that present no trusted certificate.
+    pub fn requires_client_certificate(&self) -> bool {
+        match *self {}
+    }
+}
+
 /// The TLS configuration of connections to other nodes. Needs the feature `tls`.
 #[derive(Debug, Clone)]
 pub enum ClientTls {}
@@ -41,6 +48,11 @@ impl Handshakes {
 }
 
 impl ServerTls {
+    /// Whether the listener refuses clients that present no trusted certificate.
+    pub fn requires_client_certificate(&self) -> bool {
+        match *self {}
+    }
+
     pub(crate) fn certificates(&self) -> Vec<LoadedCertificate> {
         match *self {}
     }

@@ -31,6 +31,7 @@ mod rng;
 mod scram;
 mod secret;
 mod security_protocol;
+mod text;
 mod time;
 mod uuid;
 mod violation;
@@ -58,10 +59,11 @@ pub use time::{MonoTime, WallTime};
 pub use violation::Violation;
 pub use voters::{Endpoint, ReplicaKey, VersionRange, Voter, VoterSet};
 
-/// The margins that all of quorate's own recoveries share. This module can change in any release.
+/// What quorate's own crates share. This module can change in any release.
 #[doc(hidden)]
 pub mod __private {
     pub use crate::recovery_margins::{RecoveryMargins, clock_epoch, recovery_start};
+    pub use crate::text::{shorten, shorten_name};
 }
 
 /// Runs the code in the README as a doctest.

@@ -38,6 +38,7 @@ impl Deployment {
         shell.args(["-ec", &script]).current_dir(self.directory.path());
         shell.env("CONTROLLERS", &self.controllers).env("ROUTER", program("secure_manager"));
         // That example has all subcommands of the `quorate` binary, which is in another package.
+        shell.env("STORE", program("blob_store"));
         shell.env("QUORATE", program("custom_controller"));
         shell
     }
@@ -103,6 +104,9 @@ fn the_guide_has_the_code_of_its_example() {
         let excerpt = unindent(code_block("rust,ignore", text));
         assert!(example.contains(&excerpt), "change both in the same way:\n{excerpt}");
     }
+
+    let excerpt = unindent(code_block("rust,ignore", "BrokerSpec"));
+    assert!(unindent(include_str!("../../blob_store/main.rs")).contains(&excerpt), "{excerpt}");
 }
 
 #[test]
@@ -138,4 +142,53 @@ fn each_principal_can_do_its_work_and_nothing_else() {
     };
     deployment.assert_fails(backup("client"), "Read on the topic quorate:observer");
     deployment.assert_succeeds(backup("observer"));
+}
+
+#[cfg(feature = "blob-store")]
+#[test]
+fn a_data_node_runs_with_the_permission_of_its_own_id() {
+    let mut deployment = Deployment::new();
+    let names = "controller admin client node-11 node-12 node-13";
+    assert!(GUIDE.contains(names));
+    let script =
+        code_block("sh", "openssl").replace("controller admin worker-1 observer client", names);
+    assert!(deployment.run(&script).status.success());
+    let properties = deployment.directory.path().join("admin.properties");
+    fs::write(properties, code_block("properties", "ssl.")).unwrap();
+
+    // The guide's commands run on free ports.
+    let first_controller = deployment.controllers.split(',').next().unwrap().to_owned();
+    let node_address = format!("127.0.0.1:$(({} + $id - 11))", free_base_port());
+    let adapt = |line: &str| {
+        line.replace("blob_store --key", "$STORE --controllers $CONTROLLERS --key")
+            .replace("blob_store acls", "$STORE acls")
+            .replace("127.0.0.1:7301", &first_controller)
+            .replace("127.0.0.1:73$id", &node_address)
+    };
+
+    let mut variables = String::new();
+    let lines = code_block("sh", "--example blob_store").lines().skip(1);
+    for line in lines.filter(|line| !line.is_empty()).map(adapt) {
+        let started = line.strip_prefix("for id in ").and_then(|rest| rest.strip_suffix(" & done"));
+        match started.and_then(|rest| rest.split_once("; do ")) {
+            Some((ids, command)) => {
+                ids.split(' ').for_each(|id| deployment.start(&command.replace("$id", id)));
+            }
+            None if line.starts_with("allow=") => variables = line,
+            None => deployment.assert_succeeds(&format!("{variables}\n{line}")),
+        }
+    }
+    for id in [11, 12, 13] {
+        deployment.wait_for_output(&format!("broker {id} unfenced"));
+    }
+    for line in code_block("sh", "put photos").lines() {
+        deployment.assert_succeeds(&adapt(line));
+    }
+
+    let denied = "CLUSTER_AUTHORIZATION_FAILED";
+    deployment.assert_fails(&adapt("blob_store --key tls/node-11.pem create stolen"), denied);
+    let node = "blob_store --key tls/node-11.pem node 14 data/14 127.0.0.1:73$id ssd";
+    deployment.start(&adapt(node).replace("$id", "14"));
+    deployment.wait_for_output("Write on the topic quorate:broker:ID");
+    assert!(!deployment.output().contains("broker 14 registered"));
 }

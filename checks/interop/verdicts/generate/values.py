@@ -98,6 +98,8 @@ class Values:
             number = self.rng.choice(NUMBERS)
         if self.rng.random() < 0.75:
             return str(number)
+        if self.rng.random() < 0.05:
+            return str(number).zfill(self.rng.choice([256, 257]))
         if self.rng.random() < 0.3:
             zero = self.rng.choice(list(DIGITS.values()))
             return "".join(chr(zero + int(digit)) if digit.isdigit() else digit for digit in str(number))

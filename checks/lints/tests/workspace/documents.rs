@@ -23,6 +23,7 @@ const FOREIGN_NAMES: &[&str] = &[
     "LLVM_COV",
     "LLVM_PROFDATA",
     "LimitNOFILE",
+    "namespaceSelector",
     "NoSuchAlgorithmException",
     "NoSuchProviderException",
     "NotEnoughReplicasException",

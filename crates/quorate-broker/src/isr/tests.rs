@@ -328,3 +328,36 @@ proptest! {
         prop_assert!(pending.is_empty(), "unresolved: {:?}", pending);
     }
 }
+
+#[test]
+fn changes_that_do_not_fit_into_a_request_are_sent_with_the_next() {
+    let (mut manager, mut request_id, mut request) = manager_with_pending_request();
+    for index in 1..=30_000 {
+        manager.submit_change(at(0), partition_id(1, index), isr_change(0, &[1, 2, 3])).unwrap();
+    }
+
+    let mut sizes = Vec::new();
+    loop {
+        let sent = &request.topics[0];
+        sizes.push(sent.partitions.len());
+        let partitions = sent.partitions.iter().map(|partition| ResponsePartitionData {
+            partition_index: partition.partition_index,
+            ..Default::default()
+        });
+        let topic = ResponseTopicData {
+            topic_id: sent.topic_id,
+            partitions: partitions.collect(),
+            ..Default::default()
+        };
+        let response = AlterPartitionResponse { topics: vec![topic], ..Default::default() };
+        manager.on_response(at(1), request_id, Some(response));
+
+        let next = std::iter::from_fn(|| manager.poll()).find_map(|output| match output {
+            IsrOutput::Send { id, request } => Some((id, request)),
+            _ => None,
+        });
+        let Some(next) = next else { break };
+        (request_id, request) = next;
+    }
+    assert_eq!(sizes, [1, 20_000, 10_000]);
+}

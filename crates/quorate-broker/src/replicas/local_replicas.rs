@@ -677,7 +677,11 @@ impl LocalReplicas {
         for change in delta.configs() {
             let resource = change.resource();
             if resource.kind == ConfigKind::BROKER {
-                affects_all = true;
+                // A worker changes its own settings by registering, and has no replicas.
+                let id = resource.name.parse().ok().map(NodeId);
+                let is_worker =
+                    |image: &MetadataImage| id.and_then(|id| image.worker(id)).is_some();
+                affects_all |= !is_worker(delta.before()) && !is_worker(delta.after());
             } else if resource.kind == ConfigKind::TOPIC
                 && let Some(topic) = delta.after().topics().by_name(&resource.name)
             {
@@ -934,8 +938,7 @@ impl LocalReplicas {
         let replica = self.replicas.get_mut(&id)?;
         let directory = self.directories.get(replica.directory)?.clone();
         let topic_name = self.image.topics().by_id(id.topic)?.name().clone();
-        let topic = ConfigResource::topic(topic_name.clone());
-        let configs = self.image.configs().entries(&topic);
+        let configs = self.image.configs().values(&ConfigResource::topic(topic_name.clone()));
 
         replica.is_in_storage = true;
         let partition = self.image.topics().partition(id);
@@ -950,7 +953,7 @@ impl LocalReplicas {
                 .is_some_and(|state| state.is_unfinished_copy(self.broker)),
             closed,
             description: (replica.is_leaderless || closed.is_some()).then(Default::default),
-            configs: configs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
+            configs,
         })
     }
 

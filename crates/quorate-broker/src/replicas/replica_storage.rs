@@ -1,10 +1,10 @@
 //! The trait for the storage of a broker's replicas.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use quorate_metadata::PartitionId;
+use quorate_metadata::{ConfigValues, PartitionId};
 use quorate_types::{BrokerEpoch, DiskSpace, LeaderEpoch, NodeId};
 
 use super::log_reporter::LogDescription;
@@ -157,8 +157,9 @@ pub struct AssignedReplica {
     /// the ISR, and when it gets another role. [`PartitionReplica`](super::PartitionReplica) does
     /// that.
     pub is_unfinished_copy: bool,
-    /// The configurations that are set for the topic, without defaults.
-    pub configs: BTreeMap<String, String>,
+    /// The configurations that are set for the topic, without defaults. All replicas of the topic
+    /// share them. Keep a clone rather than a copy of the texts, which can have 64 KB.
+    pub configs: ConfigValues,
     /// What the last clean stop has left, until the broker has compared the log with it.
     pub(super) closed: Option<ClosedReplica>,
     /// If the broker needs a description of the log, a `PartitionReplica` stores it here.

@@ -5,6 +5,7 @@
 //! than 10,000.
 
 mod acl_filter;
+pub(crate) mod node_identity;
 pub(crate) mod required_operations;
 
 use std::collections::{BTreeMap, BTreeSet};

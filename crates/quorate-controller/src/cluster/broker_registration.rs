@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::balancing::check_config;
+use quorate_metadata::balancing::{
+    REGISTERED_LABELS_CONFIG, broker_resource, check_config, check_worker_sizes,
+};
 use quorate_metadata::shards::WorkerInfo;
 use quorate_metadata::{BrokerRegistration, Features, MetadataImage, MetadataVersion};
-use quorate_protocol::extensions::{Extension, WorkerRegistration};
+use quorate_protocol::extensions::{BrokerLabels, Extension, WorkerRegistration};
 use quorate_protocol::messages::{ApiKey, BrokerRegistrationRequest, BrokerRegistrationResponse};
 use quorate_types::{
     Address, BrokerEpoch, DirectoryId, ErrorCode, IncarnationId, KRaftVersion, NodeId,
@@ -35,7 +37,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     /// 3. The broker does not migrate from ZooKeeper.
     /// 4. The broker's directory ids are valid and unique, also among all brokers. A worker has no
     ///    directories. A worker needs the feature for tables, an id that has no replicas, and an
-    ///    address that is not a wildcard.
+    ///    address that is not a wildcard. Its labels, address and rack have limited sizes.
     /// 5. The broker's listeners are complete, and its own labels and weight are valid.
     /// 6. The broker's range for each feature includes the finalized level, and there is a range
     ///    for `metadata.version`.
@@ -176,7 +178,11 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             check_listener(&listener.name, &listener.host, listener.port, protocol)?;
         }
         for (key, value) in requested_configs(request) {
-            let Some(value) = value else { continue };
+            // A node may keep a value that an earlier release has accepted.
+            let stored = image.configs().get(&broker_resource(id), key);
+            let Some(value) = value.filter(|value| Some(value.as_str()) != stored) else {
+                continue;
+            };
             check_config(Some(id), key, &value).map_err(|error| {
                 ApiError::new(ErrorCode::InvalidRegistration, format!("{key}: {error}"))
             })?;
@@ -245,7 +251,30 @@ fn check_worker(
         let message = format!("the address of worker {id} is a wildcard");
         return Err(ApiError::new(ErrorCode::InvalidRegistration, message));
     }
-    Ok(())
+
+    // A process that registers again keeps its first address and labels, whatever it requests.
+    let incarnation = IncarnationId(request.incarnation_id);
+    let same_process = image.broker(id).filter(|broker| broker.incarnation == incarnation);
+    let info = match same_process.and_then(|broker| broker.worker.as_deref()) {
+        Some(stored) => stored.clone(),
+        None => WorkerInfo::from(worker.clone()),
+    };
+
+    // A worker may keep what an earlier release has accepted.
+    let own = BrokerLabels::find_in(&request.unknown_tags).unwrap_or_default();
+    let stored_labels = image.configs().get(&broker_resource(id), REGISTERED_LABELS_CONFIG);
+    let is_unchanged = image.broker(id).zip(image.worker(id)).is_some_and(|(broker, stored)| {
+        (&stored.labels, &stored.address) == (&info.labels, &info.address)
+            && stored_labels == own.labels.as_deref()
+            && broker.rack.as_deref() == request.rack.as_deref()
+    });
+    if is_unchanged {
+        return Ok(());
+    }
+
+    check_worker_sizes(&info, &own, request.rack.as_deref()).map_err(|error| {
+        ApiError::new(ErrorCode::InvalidRegistration, format!("worker {id}: {error}"))
+    })
 }
 
 /// Partitions name the directories of their replicas by id, so each id must mean one directory in

@@ -49,7 +49,7 @@ pub fn describe_cluster(
         );
     }
 
-    // Observers and workers need the cluster's id, and can read the rest in the log.
+    // Observers, workers and data nodes need the cluster's id, and can read the rest in the log.
     if !authorizer.allows_cluster(AclOperation::ALTER) && !authorizer.allows_observer() {
         let ApiError { code, message } = cluster_authorization_error(AclOperation::ALTER);
         return describe_cluster_error_response(code, &message.unwrap_or_default());

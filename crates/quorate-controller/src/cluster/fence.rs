@@ -76,6 +76,10 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             proposal.managers_mut().isr_removals.start_isr_removal(*id);
         }
 
+        // Finding new owners for the shards of a worker can take many steps, for which the
+        // partitions of a broker must not wait.
+        expired.sort_by_key(|(id, _)| proposal.image().worker(*id).is_some());
+
         // The list is rebuilt in each step, so the saved progress may belong to another broker.
         let earlier = proposal.progress::<FencingProgress>();
         for broker @ (id, epoch) in expired {

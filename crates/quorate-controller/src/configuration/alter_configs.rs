@@ -1,6 +1,7 @@
-//! IncrementalAlterConfigs and AlterConfigs. Each resource gets all of its changes or none.
+//! IncrementalAlterConfigs and AlterConfigs. Each resource gets all of its changes or none. A large
+//! request runs in [steps](RequestSteps).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_config::node::{DynamicScope, check_dynamic_config};
@@ -16,23 +17,67 @@ use quorate_protocol::messages::alter_configs::{
 use quorate_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
+use quorate_protocol::records::MetadataRecord;
 use quorate_types::{ErrorCode, NodeId};
 
 use super::TopicConfigKeys;
 use super::config_change::{ConfigChange, ConfigChanges, NewConfigValues, is_change};
 use super::describe_configs::check_config_permission;
 use super::loggers::alter_log_levels;
-use super::validate_configs::{ResourceExistence, check_config_changes, check_config_values};
+use super::validate_configs::{
+    CONFIG_BYTES_PER_BUDGET_UNIT, ResourceExistence, check_config_changes, check_config_values,
+};
 use crate::quorum_controller::Proposal;
 use crate::quorum_controller::error_responses::config_resource_response;
+use crate::quorum_controller::steps::RequestSteps;
 use crate::records::config_record;
 use crate::{ApiError, QuorumController, RequestContext};
 
 /// One request can name thousands of keys.
 const MAX_WARNINGS_PER_RESOURCE: usize = 10;
 
-/// The type and name of a resource, as in requests and responses.
-type ConfigResourceId = (i8, String);
+/// A resource in one of the two requests.
+trait NamedResource {
+    /// The type and the name, as in requests and responses.
+    fn id(&self) -> (i8, &str);
+
+    /// The keys and the values that the request names.
+    fn entries(&self) -> impl Iterator<Item = (&str, Option<&str>)>;
+
+    fn target(&self) -> ConfigResource {
+        let (kind, name) = self.id();
+        ConfigResource::new(ConfigKind(kind), name)
+    }
+}
+
+impl NamedResource for AlterConfigsResource {
+    fn id(&self) -> (i8, &str) {
+        (self.resource_type, &self.resource_name)
+    }
+
+    fn entries(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
+        self.configs.iter().map(|entry| (entry.name.as_str(), entry.value.as_deref()))
+    }
+}
+
+impl NamedResource for LegacyResource {
+    fn id(&self) -> (i8, &str) {
+        (self.resource_type, &self.resource_name)
+    }
+
+    fn entries(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
+        self.configs.iter().map(|entry| (entry.name.as_str(), entry.value.as_deref()))
+    }
+}
+
+/// What one pass over the resources of a request keeps.
+#[derive(Clone)]
+struct PassState {
+    /// Whether the pass must change nothing, also outside the log.
+    is_dry_run: bool,
+    /// The first positions of the resources that the request names more than once.
+    duplicates: BTreeSet<usize>,
+}
 
 /// Handles IncrementalAlterConfigs.
 pub(crate) fn incremental_alter_configs(
@@ -44,35 +89,28 @@ pub(crate) fn incremental_alter_configs(
 ) -> Result<IncrementalAlterConfigsResponse, EarlyReturn> {
     let voters = proposal.other_voters().unwrap_or_default();
 
-    let id_of =
-        |resource: &AlterConfigsResource| (resource.resource_type, resource.resource_name.clone());
-    let validate =
-        |image: &MetadataImage, named: &AlterConfigsResource, target: &ConfigResource| {
-            // The levels of loggers belong to this process, and are not written to the log.
-            if target.kind == ConfigKind::BROKER_LOGGER {
-                alter_log_levels(controller, named, authorizer, request.validate_only)?;
-                return Ok(NewConfigValues::new());
-            }
+    let validate = |image: &MetadataImage, named: &AlterConfigsResource, is_dry_run: bool| {
+        let target = &named.target();
 
-            check_config_permission(
-                authorizer,
-                AclOperation::ALTER_CONFIGS,
-                target.kind,
-                &target.name,
-            )?;
-            let changes = parse_config_changes(named)?;
-            let existence = ResourceExistence::MustExist(context, &voters);
-            check_config_changes(controller, image, target, &changes, existence)
-        };
+        // The levels of loggers belong to this process, and are not written to the log.
+        if target.kind == ConfigKind::BROKER_LOGGER {
+            alter_log_levels(controller, named, authorizer, is_dry_run)?;
+            return Ok(NewConfigValues::new());
+        }
 
-    let responses = alter_each_resource(
-        controller,
-        proposal,
-        &request.resources,
-        request.validate_only,
-        id_of,
-        validate,
-    )?;
+        check_config_permission(
+            authorizer,
+            AclOperation::ALTER_CONFIGS,
+            target.kind,
+            &target.name,
+        )?;
+        let changes = parse_config_changes(named)?;
+        let existence = ResourceExistence::MustExist(context, &voters);
+        check_config_changes(controller, image, target, &changes, existence)
+    };
+
+    let IncrementalAlterConfigsRequest { resources, validate_only, .. } = request;
+    let responses = alter_each_resource(controller, proposal, resources, *validate_only, validate)?;
     Ok(IncrementalAlterConfigsResponse { responses, ..Default::default() })
 }
 
@@ -86,9 +124,8 @@ pub(crate) fn legacy_alter_configs(
 ) -> Result<AlterConfigsResponse, EarlyReturn> {
     let voters = proposal.other_voters().unwrap_or_default();
 
-    let id_of =
-        |resource: &LegacyResource| (resource.resource_type, resource.resource_name.clone());
-    let validate = |image: &MetadataImage, named: &LegacyResource, target: &ConfigResource| {
+    let validate = |image: &MetadataImage, named: &LegacyResource, _| {
+        let target = &named.target();
         if target.kind == ConfigKind::BROKER_LOGGER {
             let message = "Unexpected resource type BROKER_LOGGER.";
             return Err(ApiError::new(ErrorCode::InvalidRequest, message));
@@ -107,14 +144,8 @@ pub(crate) fn legacy_alter_configs(
         Ok(values)
     };
 
-    let responses = alter_each_resource(
-        controller,
-        proposal,
-        &request.resources,
-        request.validate_only,
-        id_of,
-        validate,
-    )?;
+    let AlterConfigsRequest { resources, validate_only, .. } = request;
+    let responses = alter_each_resource(controller, proposal, resources, *validate_only, validate)?;
     Ok(AlterConfigsResponse { responses, ..Default::default() })
 }
 
@@ -157,57 +188,112 @@ fn replaced_values(
 }
 
 /// Handles the resources in order. The changes of each resource are applied before the next
-/// resource is checked. After changes of `min.insync.replicas`, the affected ELRs are cleared at
-/// the end.
-fn alter_each_resource<R>(
+/// resource is checked. The last argument of `validate` says whether the pass is a dry run.
+fn alter_each_resource<R: NamedResource>(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
     resources: &[R],
     validate_only: bool,
-    id_of: impl Fn(&R) -> ConfigResourceId,
-    validate: impl Fn(&MetadataImage, &R, &ConfigResource) -> Result<NewConfigValues, ApiError>,
+    validate: impl Fn(&MetadataImage, &R, bool) -> Result<NewConfigValues, ApiError>,
 ) -> Result<Vec<AlterConfigsResourceResponse>, EarlyReturn> {
     if validate_only {
         proposal.set_dry_run();
     }
 
-    let mut occurrences: BTreeMap<ConfigResourceId, usize> = BTreeMap::new();
-    for resource in resources {
-        *occurrences.entry(id_of(resource)).or_default() += 1;
-    }
+    let handle = |proposal: &mut Proposal<'_>, pass: &mut PassState, at: usize| {
+        let resource = &resources[at];
+        let target = resource.target();
+        proposal.spend_budget(validation_budget(proposal.state(), resource, &target));
 
-    let mut responses = Vec::with_capacity(occurrences.len());
-    let mut cleared_elrs = Vec::new();
-    for resource in resources {
-        let named = id_of(resource);
-
-        // A duplicate resource has one result, at its first occurrence.
-        let Some(count) = occurrences.remove(&named) else {
-            continue;
-        };
-
-        let result = parse_config_resource(&named, count).and_then(|target| {
-            let values = validate(proposal.state(), resource, &target)?;
+        let result = check_config_resource(&target, pass.duplicates.contains(&at)).and_then(|()| {
+            let values = validate(proposal.state(), resource, pass.is_dry_run)?;
             check_protected_values(proposal.state(), &target, &values)?;
-            Ok((target, values))
+            Ok(values)
         });
         let error = match result {
-            Ok((target, values)) => {
-                write_config_records(proposal, &target, &values, &mut cleared_elrs)?;
-                if !validate_only {
+            Ok(values) => {
+                for (name, value) in &values {
+                    proposal.push(config_record(&target, name, value.as_deref()))?;
+                }
+                if !pass.is_dry_run {
                     warn_of_ignored_values(&target, &values);
                 }
                 ApiError::from(ErrorCode::None)
             }
             Err(error) => error,
         };
-        responses.push(config_resource_response(named.0, &named.1, &error));
+        Ok(config_resource_response(target.kind.0, &target.name, &error))
+    };
+
+    let steps = RequestSteps::resume(proposal)
+        .unwrap_or_else(|| plan_steps(proposal, resources, validate_only));
+    let done = steps.run(proposal, handle, |proposal| clear_affected_elrs(controller, proposal))?;
+    Ok(done.final_pass.results)
+}
+
+/// Judges the request as a whole, before anything is written.
+fn plan_steps(
+    proposal: &Proposal<'_>,
+    resources: &[impl NamedResource],
+    validate_only: bool,
+) -> RequestSteps<AlterConfigsResourceResponse, PassState> {
+    let mut first_positions = BTreeMap::new();
+    let mut wanted = Vec::new();
+    let mut duplicates = BTreeSet::new();
+    let mut max_records = 0;
+    for (at, resource) in resources.iter().enumerate() {
+        // A duplicate resource has one result, at its first occurrence.
+        let first = *first_positions.entry(resource.id()).or_insert(at);
+        if first != at {
+            duplicates.insert(first);
+            continue;
+        }
+        wanted.push(at);
+
+        // AlterConfigs deletes the stored keys, and one more record can clear the ELRs.
+        let stored = proposal.state().configs().entries(&resource.target()).count();
+        max_records += resource.entries().count() + stored + 1;
     }
 
-    for topic in cleared_elrs {
+    let state = PassState { is_dry_run: validate_only, duplicates };
+    let to_dry_run = |state: &PassState| PassState { is_dry_run: true, ..state.clone() };
+    RequestSteps::new(proposal, wanted, Vec::new(), max_records, state, to_dry_run)
+}
+
+/// The budget for one resource. The whole stored configuration is validated with each change, so a
+/// request of a few bytes can cause much work. Each record repeats the name of the resource.
+fn validation_budget(
+    image: &MetadataImage,
+    resource: &impl NamedResource,
+    target: &ConfigResource,
+) -> usize {
+    let stored = image.configs().entries(target).map(|(name, value)| (name, Some(value)));
+    let entries = resource.entries().chain(stored);
+    let bytes =
+        entries.map(|(name, value)| target.name.len() + name.len() + value.map_or(0, str::len));
+    1 + bytes.sum::<usize>() / CONFIG_BYTES_PER_BUDGET_UNIT
+}
+
+/// Clears the ELRs for each change of `min.insync.replicas` in this batch. The records come last,
+/// as in Kafka.
+fn clear_affected_elrs(
+    controller: &QuorumController,
+    proposal: &mut Proposal<'_>,
+) -> Result<(), EarlyReturn> {
+    let mut topics = Vec::new();
+    for record in proposal.records() {
+        if let MetadataRecord::Config(config) = &record.data
+            && config.name == MIN_INSYNC_REPLICAS
+        {
+            let is_topic = ConfigKind(config.resource_type) == ConfigKind::TOPIC;
+            topics.push(is_topic.then(|| config.resource_name.clone()));
+        }
+    }
+
+    for topic in topics {
         controller.replication().clear_elr(proposal, topic.as_deref())?;
     }
-    Ok(responses)
+    Ok(())
 }
 
 /// Followers fetch from the registered address, so a client that could change it could replace
@@ -268,27 +354,8 @@ fn warn_of_ignored_values(target: &ConfigResource, values: &NewConfigValues) {
     }
 }
 
-fn write_config_records(
-    proposal: &mut Proposal<'_>,
-    target: &ConfigResource,
-    values: &NewConfigValues,
-    cleared_elrs: &mut Vec<Option<String>>,
-) -> Result<(), EarlyReturn> {
-    for (name, value) in values {
-        proposal.push(config_record(target, name, value.as_deref()))?;
-        if name == MIN_INSYNC_REPLICAS {
-            let topic = (target.kind == ConfigKind::TOPIC).then(|| target.name.to_string());
-            cleared_elrs.push(topic);
-        }
-    }
-    Ok(())
-}
-
-fn parse_config_resource(
-    (kind, name): &ConfigResourceId,
-    occurrences: usize,
-) -> Result<ConfigResource, ApiError> {
-    let kind = ConfigKind(*kind);
+fn check_config_resource(target: &ConfigResource, is_duplicate: bool) -> Result<(), ApiError> {
+    let kind = target.kind;
     let known = [
         ConfigKind::TOPIC,
         ConfigKind::BROKER,
@@ -301,11 +368,11 @@ fn parse_config_resource(
         return Err(ApiError::new(ErrorCode::UnsupportedVersion, message));
     }
 
-    if occurrences > 1 {
+    if is_duplicate {
         let message = "Duplicate resource.";
         return Err(ApiError::new(ErrorCode::InvalidRequest, message));
     }
-    Ok(ConfigResource::new(kind, name.as_str()))
+    Ok(())
 }
 
 /// The changes of a resource. The last change of a key counts.

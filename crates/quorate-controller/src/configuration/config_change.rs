@@ -1,9 +1,10 @@
 //! Changes of configurations, and the resulting values.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_config::{ConfigType, Scope, config_key};
 use quorate_metadata::{ConfigKind, ConfigResource, MetadataImage};
+use quorate_types::__private::shorten_name;
 use quorate_types::ErrorCode;
 
 use super::TopicConfigKeys;
@@ -86,24 +87,12 @@ pub(crate) fn apply_config_changes(
             ConfigChange::Set(value) => Some(value.clone()),
             ConfigChange::Delete => None,
             ConfigChange::Append(members) => {
-                let mut parts =
-                    current_list_members(topic_keys, resource, name, current, "APPEND")?;
-                for member in split_operation_value(members.as_deref())? {
-                    if !parts.contains(&member) {
-                        parts.push(member);
-                    }
-                }
-                Some(parts.join(","))
+                let list = current_list_members(topic_keys, resource, name, current, "APPEND")?;
+                Some(append_members(list, split_operation_value(members.as_deref())?).join(","))
             }
             ConfigChange::Subtract(members) => {
-                let mut parts =
-                    current_list_members(topic_keys, resource, name, current, "SUBTRACT")?;
-                for member in split_operation_value(members.as_deref())? {
-                    if let Some(at) = parts.iter().position(|part| *part == member) {
-                        parts.remove(at);
-                    }
-                }
-                Some(parts.join(","))
+                let list = current_list_members(topic_keys, resource, name, current, "SUBTRACT")?;
+                Some(subtract_members(list, split_operation_value(members.as_deref())?).join(","))
             }
         };
 
@@ -112,6 +101,30 @@ pub(crate) fn apply_config_changes(
         }
     }
     Ok(values)
+}
+
+/// Adds each member that the list lacks. Duplicates in the list stay, as in Kafka.
+fn append_members<'a>(mut list: Vec<&'a str>, members: Vec<&'a str>) -> Vec<&'a str> {
+    let mut present: BTreeSet<&str> = list.iter().copied().collect();
+    list.extend(members.into_iter().filter(|member| present.insert(member)));
+    list
+}
+
+/// Each member removes the first of its occurrences in the list, as in Kafka.
+fn subtract_members<'a>(mut list: Vec<&'a str>, members: Vec<&'a str>) -> Vec<&'a str> {
+    let mut removals: BTreeMap<&str, usize> = BTreeMap::new();
+    for member in members {
+        *removals.entry(member).or_default() += 1;
+    }
+
+    list.retain(|member| match removals.get_mut(member) {
+        Some(count @ 1..) => {
+            *count -= 1;
+            false
+        }
+        _ => true,
+    });
+    list
 }
 
 /// The members of a list before APPEND or SUBTRACT. Kafka's controller supports these operations
@@ -129,6 +142,7 @@ fn current_list_members<'a>(
         _ => None,
     };
     let Some(key) = key.filter(|key| key.config_type == ConfigType::List) else {
+        let name = shorten_name(name);
         let message = format!("Can't {verb} to key {name} because its type is not LIST.");
         return Err(ApiError::new(ErrorCode::InvalidConfig, message));
     };
@@ -147,4 +161,37 @@ fn split_operation_value(members: Option<&str>) -> Result<Vec<&str>, ApiError> {
         "" if !members.is_empty() => Vec::new(),
         members => members.split(',').collect(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    use super::*;
+
+    fn members() -> impl Strategy<Value = Vec<&'static str>> {
+        vec(select(&["a", "b", "c", " a", ""][..]), 0..8)
+    }
+
+    proptest! {
+        /// Kafka applies one member at a time to a Java list.
+        #[test]
+        fn lists_keep_the_order_and_the_duplicates_of_kafka(list in members(), named in members()) {
+            let mut appended = list.clone();
+            let mut subtracted = list.clone();
+            for member in &named {
+                if !appended.contains(member) {
+                    appended.push(member);
+                }
+                if let Some(at) = subtracted.iter().position(|other| other == member) {
+                    subtracted.remove(at);
+                }
+            }
+
+            prop_assert_eq!(append_members(list.clone(), named.clone()), appended);
+            prop_assert_eq!(subtract_members(list, named), subtracted);
+        }
+    }
 }

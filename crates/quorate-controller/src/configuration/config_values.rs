@@ -3,6 +3,7 @@
 use quorate_config::ConfigKey;
 use quorate_metadata::{ConfigResource, balancing};
 use quorate_placement::LabelPlacer;
+use quorate_types::__private::shorten_name;
 use quorate_types::{ErrorCode, NodeId};
 
 use crate::ApiError;
@@ -18,6 +19,19 @@ pub(super) fn check_length(value: &str) -> Result<(), ApiError> {
     Err(invalid_config(format!(
         "The configuration value cannot be added because it exceeds the maximum value size of \
          {MAX_CONFIG_VALUE_LENGTH} bytes."
+    )))
+}
+
+/// Checks a new value of a topic or a group against the limit of its key.
+pub(crate) fn check_value_size(key: &ConfigKey, value: &str) -> Result<(), ApiError> {
+    if value.len() <= key.max_value_bytes {
+        return Ok(());
+    }
+    Err(invalid_config(format!(
+        "The value of {} has {} bytes, which exceeds its limit of {} bytes.",
+        key.name,
+        value.len(),
+        key.max_value_bytes
     )))
 }
 
@@ -42,6 +56,7 @@ pub(super) fn check_broker_value(
 ) -> Result<(), ApiError> {
     let broker = resource.name.parse().ok().map(NodeId);
     balancing::check_config(broker, name, value).map_err(|error| {
+        let value = shorten_name(value);
         invalid_config(format!("Invalid value {value} for configuration {name}: {error}."))
     })
 }

@@ -28,6 +28,24 @@ use crate::acls::required_operations::authorization_error;
 /// to about 2,700 topics.
 const MAX_DESCRIBED_CONFIGS: usize = 100_000;
 
+/// The most bytes of stored values that one response reads. A topic's two lists of throttled
+/// replicas can have 64 KB, and a request can name that topic again and again.
+const MAX_DESCRIBED_BYTES: usize = 4 << 20;
+
+/// The work for a response so far.
+#[derive(Default)]
+struct DescribedWork {
+    /// The keys of the described resources, including those that the request filters out.
+    key_count: usize,
+    stored_bytes: usize,
+    topic_defaults: DefaultEntries,
+    group_defaults: DefaultEntries,
+}
+
+/// The entry of each key for a resource that does not set the key, or `None` if the key is hidden
+/// then. Thousands of resources in one request have the same defaults.
+type DefaultEntries = BTreeMap<&'static str, Option<DescribeConfigsResourceResult>>;
+
 /// The state that DescribeConfigs depends on.
 #[derive(Debug, Clone)]
 pub struct DescribeConfigsContext<'a> {
@@ -53,13 +71,13 @@ pub fn describe_configs(
     context: &DescribeConfigsContext<'_>,
     request: &DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
-    let mut remaining = MAX_DESCRIBED_CONFIGS;
+    let mut work = DescribedWork::default();
     let results = request.resources.iter().map(|resource| {
         let operation = AclOperation::DESCRIBE_CONFIGS;
         let name = &resource.resource_name;
         let kind = ConfigKind(resource.resource_type);
         let described = check_config_permission(&context.authorizer, operation, kind, name)
-            .and_then(|()| describe_resource(context, resource, &mut remaining));
+            .and_then(|()| describe_resource(context, resource, &mut work));
 
         let (error_code, error_message, configs) = match described {
             Ok(mut configs) => {
@@ -107,22 +125,32 @@ pub(super) fn check_config_permission(
 fn describe_resource(
     context: &DescribeConfigsContext<'_>,
     resource: &DescribeConfigsResource,
-    remaining: &mut usize,
+    work: &mut DescribedWork,
 ) -> Result<Vec<DescribeConfigsResourceResult>, ApiError> {
-    if *remaining == 0 {
-        let message = "The request names too many resources to be described at a time.";
+    if work.key_count >= MAX_DESCRIBED_CONFIGS || work.stored_bytes >= MAX_DESCRIBED_BYTES {
+        let message = format!(
+            "The request names too many resources to be described at a time. A response covers \
+             {MAX_DESCRIBED_CONFIGS} configurations and {MAX_DESCRIBED_BYTES} bytes of values."
+        );
         return Err(ApiError::new(ErrorCode::PolicyViolation, message));
     }
 
-    let wanted = |name: &str| match &resource.configuration_keys {
+    let is_wanted = |name: &str| match &resource.configuration_keys {
         Some(keys) if !keys.is_empty() => keys.iter().any(|key| key == name),
         _ => true,
     };
     let name = resource.resource_name.as_str();
-    let mut configs = match ConfigKind(resource.resource_type) {
-        ConfigKind::TOPIC => describe_topic_configs(context, name)?,
+    let kind = ConfigKind(resource.resource_type);
+
+    // Topics and groups are filtered first, so that a long value costs nothing unless it is wanted.
+    let mut configs = match kind {
+        ConfigKind::TOPIC => {
+            describe_topic_configs(context, name, is_wanted, &mut work.topic_defaults)?
+        }
         ConfigKind::BROKER => describe_node_configs::describe_node_configs(context, name)?,
-        ConfigKind::GROUP => describe_group_configs(context, name)?,
+        ConfigKind::GROUP => {
+            describe_group_configs(context, name, is_wanted, &mut work.group_defaults)?
+        }
         ConfigKind::CLIENT_METRICS => describe_client_metrics_configs(context, name)?,
         ConfigKind::BROKER_LOGGER => describe_log_levels(context.loggers, context.node_id, name)?,
         _ => {
@@ -131,15 +159,26 @@ fn describe_resource(
         }
     };
 
-    // The limit counts the work, so keys that the request filters out count too.
-    *remaining = remaining.saturating_sub(configs.len());
-    configs.retain(|config| wanted(&config.name));
+    work.key_count += match kind {
+        ConfigKind::TOPIC => {
+            config_keys(Scope::Topic).iter().filter(|key| !key.is_internal).count()
+        }
+        ConfigKind::GROUP => config_keys(Scope::Group).len(),
+        _ => configs.len(),
+    };
+    let stored = context.image.configs().entries(&ConfigResource::new(kind, name));
+    work.stored_bytes +=
+        stored.filter(|(key, _)| is_wanted(key)).map(|(_, value)| value.len()).sum::<usize>();
+
+    configs.retain(|config| is_wanted(&config.name));
     Ok(configs)
 }
 
 fn describe_topic_configs(
     context: &DescribeConfigsContext<'_>,
     name: &str,
+    is_wanted: impl Fn(&str) -> bool,
+    default_entries: &mut DefaultEntries,
 ) -> Result<Vec<DescribeConfigsResourceResult>, ApiError> {
     check_topic_name(name)
         .map_err(|error| ApiError::new(ErrorCode::InvalidTopicException, error.to_string()))?;
@@ -149,8 +188,7 @@ fn describe_topic_configs(
     let own: BTreeMap<&str, &str> =
         context.image.configs().entries(&ConfigResource::topic(name)).collect();
 
-    let known = context.topic_config_keys.iter().filter_map(|key| {
-        let set = own.get(key.name).copied();
+    let describe = |key: &ConfigKey, set: Option<&str>| {
         if key.is_internal && set.is_none() {
             return None;
         }
@@ -168,7 +206,9 @@ fn describe_topic_configs(
             set.map(|_| ConfigSource::Topic),
             defaults.unwrap_or_default(),
         ))
-    });
+    };
+    let wanted = context.topic_config_keys.iter().filter(|key| is_wanted(key.name));
+    let mut configs = describe_keys(wanted, &own, default_entries, describe);
 
     // Nothing else tells Kafka's clients that the partitions are shards.
     let single_owner = topic.is_single_owner().then(|| DescribeConfigsResourceResult {
@@ -180,12 +220,15 @@ fn describe_topic_configs(
         ..Default::default()
     });
 
-    Ok(known.chain(single_owner).collect())
+    configs.extend(single_owner);
+    Ok(configs)
 }
 
 fn describe_group_configs(
     context: &DescribeConfigsContext<'_>,
     name: &str,
+    is_wanted: impl Fn(&str) -> bool,
+    default_entries: &mut DefaultEntries,
 ) -> Result<Vec<DescribeConfigsResourceResult>, ApiError> {
     if name.is_empty() {
         return Err(ApiError::new(ErrorCode::InvalidRequest, "Group name must not be empty"));
@@ -193,8 +236,8 @@ fn describe_group_configs(
     let group = ConfigResource::new(ConfigKind::GROUP, name);
     let own: BTreeMap<&str, &str> = context.image.configs().entries(&group).collect();
 
-    let known = config_keys(Scope::Group).iter().filter_map(|key| {
-        let set = own.get(key.name).map(|value| (*value).to_owned());
+    let describe = |key: &ConfigKey, set: Option<&str>| {
+        let set = set.map(str::to_owned);
         let (default, defaults) = group_config_default(context, key);
         let is_set_on_node =
             defaults.iter().any(|synonym| synonym.source != ConfigSource::Default.to_wire());
@@ -203,8 +246,23 @@ fn describe_group_configs(
         }
         let source = set.as_ref().map(|_| ConfigSource::Group);
         Some(described_config(key, set.or(default), source, defaults))
+    };
+    let wanted = config_keys(Scope::Group).iter().filter(|key| is_wanted(key.name));
+    Ok(describe_keys(wanted, &own, default_entries, describe))
+}
+
+/// The entries for a resource with the values in `own`. `describe` gets a key and the own value.
+fn describe_keys<'a>(
+    keys: impl Iterator<Item = &'a ConfigKey>,
+    own: &BTreeMap<&str, &str>,
+    default_entries: &mut DefaultEntries,
+    describe: impl Fn(&ConfigKey, Option<&str>) -> Option<DescribeConfigsResourceResult>,
+) -> Vec<DescribeConfigsResourceResult> {
+    let entries = keys.filter_map(|key| match own.get(key.name) {
+        Some(value) => describe(key, Some(value)),
+        None => default_entries.entry(key.name).or_insert_with(|| describe(key, None)).clone(),
     });
-    Ok(known.collect())
+    entries.collect()
 }
 
 /// The value for a group that does not set the configuration, and the synonyms that it comes from.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_config::{Scope, config_key, java};
+use quorate_types::__private::shorten_name;
 use quorate_types::ErrorCode;
 
 use crate::ApiError;
@@ -64,7 +65,7 @@ pub(crate) fn check_group_configs(
 ) -> Result<(), ApiError> {
     for (name, value) in all {
         let Some(key) = config_key(Scope::Group, name) else {
-            return reject(format!("Unknown group config name: {name}"));
+            return reject(format!("Unknown group config name: {}", shorten_name(name)));
         };
         if let Err(error) = key.parse(value) {
             return reject(error.to_string());
@@ -109,6 +110,7 @@ fn check_group_value(
             // Other assignors are classes, whose names only a JVM can find out.
             let assignors = setting_value(settings, STREAMS_ASSIGNORS).unwrap_or_default();
             if assignors == BUILT_IN_STREAMS_ASSIGNOR && value != BUILT_IN_STREAMS_ASSIGNOR {
+                let value = shorten_name(value);
                 return reject(format!(
                     "{name} '{value}' is not a registered task assignor. Registered assignors \
                      are: [{assignors}]."

@@ -3,6 +3,9 @@
 use quorate_config::{ConfigKey, ConfigType, Scope, config_key, config_keys};
 use quorate_placement::LabelPlacer;
 
+/// The limit of each of the placer's keys. The placer parses the rules in every call.
+const MAX_RULE_BYTES: usize = 512;
+
 /// The topic configuration keys: Kafka's keys, the keys of the [`LabelPlacer`], and any keys that
 /// were [added](Self::add).
 #[derive(Debug, Clone)]
@@ -15,7 +18,8 @@ impl Default for TopicConfigKeys {
         let placement_keys = LabelPlacer::CONFIGS.map(|(name, _)| {
             // Internal keys are described only if they are set, so other topics have exactly
             // Kafka's keys.
-            let mut key = ConfigKey::new(name, ConfigType::String);
+            let mut key =
+                ConfigKey::new(name, ConfigType::String).with_max_value_bytes(MAX_RULE_BYTES);
             key.is_internal = true;
             key
         });

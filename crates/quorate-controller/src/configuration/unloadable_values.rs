@@ -5,10 +5,10 @@
 //! can still be changed.
 
 use quorate_config::{MIN_INSYNC_REPLICAS, java};
-use quorate_metadata::{ConfigKind, ConfigResource, MetadataImage};
+use quorate_metadata::ConfigKind;
+use quorate_types::__private::shorten_name;
 use quorate_types::ErrorCode;
 
-use super::config_change::NewConfigValues;
 use super::group_configs;
 use crate::ApiError;
 
@@ -16,17 +16,13 @@ use crate::ApiError;
 const MIN_INDEX_BYTES: i32 = 12;
 
 /// Rejects new values that stock brokers or controllers fail to load.
-pub(super) fn reject_unloadable_values(
-    image: &MetadataImage,
-    resource: &ConfigResource,
-    values: &NewConfigValues,
+pub(super) fn reject_unloadable_values<'a>(
+    kind: ConfigKind,
+    changed_values: impl Iterator<Item = (&'a str, &'a str)>,
 ) -> Result<(), ApiError> {
-    for (name, value) in values {
-        let Some(value) = value else { continue };
-        if image.configs().get(resource, name) == Some(value) {
-            continue;
-        }
-        if let Some(reason) = config_load_error(resource.kind, name, value) {
+    for (name, value) in changed_values {
+        if let Some(reason) = config_load_error(kind, name, value) {
+            let value = shorten_name(value);
             let message = format!(
                 "Invalid value {value} for configuration {name}: Kafka's nodes fail on {reason}"
             );

@@ -9,6 +9,7 @@ use quorate_config::{
 use quorate_metadata::{
     ConfigKind, ConfigResource, MetadataImage, MetadataVersion, check_topic_name,
 };
+use quorate_types::__private::shorten_name;
 use quorate_types::{ErrorCode, NodeId};
 
 use super::config_change::{
@@ -16,9 +17,15 @@ use super::config_change::{
 };
 use super::static_only_keys::reject_static_only_keys;
 use super::unloadable_values::reject_unloadable_values;
-use super::{client_metrics, config_values, group_configs, tiered_storage};
+use super::{TopicConfigKeys, client_metrics, config_values, group_configs, tiered_storage};
 use crate::error::policy_error;
 use crate::{ApiError, QuorumController, RequestContext};
+
+/// Each record of a group's configuration repeats the name of the group.
+const MAX_GROUP_NAME_BYTES: usize = 1024;
+
+/// Parsing or copying this many bytes of configurations takes about as long as a record.
+pub(crate) const CONFIG_BYTES_PER_BUDGET_UNIT: usize = 256;
 
 /// Whether the resource must exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,10 +91,11 @@ pub(crate) fn check_config_values(
         }
         // Only brokers can check their other configurations, and do so before they forward a
         // request.
-        ConfigKind::BROKER => check_balancing_configs(resource, values)?,
+        ConfigKind::BROKER => check_balancing_configs(image, resource, values)?,
         _ => {}
     }
-    reject_unloadable_values(image, resource, values)?;
+    reject_unloadable_values(resource.kind, changed_values(image, resource, values))?;
+    check_size_limits(topic_keys, image, resource, values)?;
 
     if let ResourceExistence::MustExist(_, voters) = existence {
         check_resource_exists(controller, image, voters, resource)?;
@@ -105,11 +113,55 @@ pub(crate) fn check_config_values(
     }
 }
 
-fn check_balancing_configs(
+/// The values that differ from the stored ones. A stored value may stem from another controller, or
+/// from a release without our limits, and must not block other changes.
+fn changed_values<'a>(
+    image: &'a MetadataImage,
+    resource: &'a ConfigResource,
+    values: &'a NewConfigValues,
+) -> impl Iterator<Item = (&'a str, &'a str)> {
+    let set = values.iter().filter_map(|(name, value)| Some((name.as_str(), value.as_deref()?)));
+    set.filter(|(name, value)| image.configs().get(resource, name) != Some(value))
+}
+
+/// Limits what a user can store who has no rights on the cluster. Kafka has no such limits.
+fn check_size_limits(
+    topic_keys: &TopicConfigKeys,
+    image: &MetadataImage,
     resource: &ConfigResource,
     values: &NewConfigValues,
 ) -> Result<(), ApiError> {
-    for (name, value) in values.iter().filter_map(|(name, value)| Some((name, value.as_ref()?))) {
+    let is_new_group = resource.kind == ConfigKind::GROUP
+        && image.configs().entries(resource).next().is_none()
+        && values.values().any(Option::is_some);
+    if is_new_group && resource.name.len() > MAX_GROUP_NAME_BYTES {
+        let message = format!(
+            "The name of the group has {} bytes, which exceeds the limit of \
+             {MAX_GROUP_NAME_BYTES} bytes for a group with configurations.",
+            resource.name.len()
+        );
+        return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+    }
+
+    for (name, value) in changed_values(image, resource, values) {
+        let key = match resource.kind {
+            ConfigKind::TOPIC => topic_keys.get(name),
+            ConfigKind::GROUP => config_key(Scope::Group, name),
+            _ => None,
+        };
+        if let Some(key) = key {
+            config_values::check_value_size(key, value)?;
+        }
+    }
+    Ok(())
+}
+
+fn check_balancing_configs(
+    image: &MetadataImage,
+    resource: &ConfigResource,
+    values: &NewConfigValues,
+) -> Result<(), ApiError> {
+    for (name, value) in changed_values(image, resource, values) {
         config_values::check_broker_value(resource, name, value)?;
     }
     Ok(())
@@ -205,7 +257,7 @@ fn check_topic_configs(
     let reject = |message: String| Err(ApiError::new(ErrorCode::InvalidConfig, message));
     for (name, value) in all {
         let Some(key) = controller.config().plugins.topic_config_keys().get(name) else {
-            return reject(format!("Unknown topic config name: {name}"));
+            return reject(format!("Unknown topic config name: {}", shorten_name(name)));
         };
         config_values::check_topic_value(name, Some(key), value)?;
     }

@@ -11,7 +11,8 @@
 //! 2. The client requests a token for another owner without permission.
 //! 3. There is no key.
 //! 4. The metadata.version does not support tokens.
-//! 5. To create: the type of the owner's or of a renewer's principal is invalid.
+//! 5. To create: the type of the owner's or of a renewer's principal is invalid, or these
+//!    principals are too long.
 //! 6. To renew or expire: there is no such token, the client is neither its owner nor a renewer, or
 //!    the token has expired. An expired token can still be removed.
 
@@ -34,10 +35,16 @@ pub(crate) use self::token_secrets::TokenIdsBySecret;
 pub use self::token_secrets::token_secret;
 use crate::quorum_controller::Proposal;
 use crate::records::version_0_record;
-use crate::{DelegationTokenConfig, ItemError, QuorumController, RequestContext};
+use crate::{
+    ControllerSoftState, DelegationTokenConfig, ItemError, QuorumController, RequestContext,
+};
 
 /// The most tokens that one run of the sweep removes.
 const MAX_TOKENS_PER_SWEEP: usize = 1000;
+
+/// The most bytes that the owner and the renewers of a new token may have together. Each renewal
+/// writes all of them to the log again, and any user may create and renew tokens.
+pub const MAX_TOKEN_PRINCIPAL_BYTES: usize = 16 << 10;
 
 /// The value of a missing time in a response.
 const NO_TIMESTAMP: i64 = -1;
@@ -186,11 +193,16 @@ fn write_new_token(
         renewers.push(principal.to_string());
     }
 
+    let owner = owner.to_string();
+    if owner.len() + renewers.iter().map(String::len).sum::<usize>() > MAX_TOKEN_PRINCIPAL_BYTES {
+        return Err(ErrorCode::InvalidRequest.into());
+    }
+
     let now = proposal.wall_time();
     let max_timestamp = end_of_lifetime(now, config.max_lifetime, request.max_lifetime_ms);
     let token_id = proposal.rng().uuid().to_string();
     let record = DelegationTokenRecord {
-        owner: owner.to_string(),
+        owner,
         requester: requester.to_string(),
         renewers,
         issue_timestamp: now.0,
@@ -259,6 +271,11 @@ fn enabled_token_config<'a>(
     if version.has_delegation_tokens() { Ok(config) } else { Err(ErrorCode::UnsupportedVersion) }
 }
 
+/// The id of the token with this secret, which only the active controller can look up.
+pub fn find_token_id<'a>(soft: &'a ControllerSoftState, secret: &[u8]) -> Option<&'a str> {
+    soft.token_secrets.find_token_id(secret)
+}
+
 /// Finds a token by its secret.
 fn find_token<'a>(
     controller: &'a QuorumController,
@@ -271,7 +288,7 @@ fn find_token<'a>(
     }
     let config = enabled_token_config(controller, proposal)?;
 
-    let id = proposal.soft_state().token_secrets.find_token_id(secret);
+    let id = find_token_id(proposal.soft_state(), secret);
     let token = id.and_then(|id| Some((id, proposal.state().delegation_tokens().get(id)?)));
     let (id, token) = token.ok_or(ErrorCode::DelegationTokenNotFound)?;
     Ok((id.to_string(), token.clone(), config))

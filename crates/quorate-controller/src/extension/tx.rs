@@ -10,7 +10,7 @@ use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Rng, TopicId, WallTime};
 
 use super::{ControllerExtension, ExtendedController, ExtendedRecord};
-use crate::configuration::config_values::check_topic_value;
+use crate::configuration::config_values::{check_topic_value, check_value_size};
 use crate::manager::TopicSpec;
 use crate::replication::ReplicationControlManager;
 use crate::{ApiError, ItemError};
@@ -78,7 +78,7 @@ impl<'a, E: ControllerExtension> ExtensionTx<'a, E> {
     /// a configuration that [`set_topic_config`](Self::set_topic_config) would refuse.
     pub fn create_topic(&mut self, topic: &TopicSpec) -> Result<TopicId, ItemError> {
         for config in &topic.0.configs {
-            self.check_config(&config.name, config.value.as_deref())?;
+            self.check_config(&topic.0.name, &config.name, config.value.as_deref())?;
         }
         self.replication().create_topic(&mut self.proposal, &topic.0)
     }
@@ -107,15 +107,16 @@ impl<'a, E: ControllerExtension> ExtensionTx<'a, E> {
     /// client's input.
     ///
     /// # Errors
-    /// If the topic does not exist, or the value is invalid for one of Kafka's keys. Also for the
-    /// key that turns partitions into shards, an empty key, and a text of more than 32,767 bytes.
+    /// If the topic does not exist, or the value is invalid or
+    /// [too long](crate::ConfigKey::max_value_bytes) for a declared key. Also for the key that
+    /// turns partitions into shards, an empty key, and a text of more than 32,767 bytes.
     pub fn set_topic_config(
         &mut self,
         topic: &str,
         key: &str,
         value: Option<&str>,
     ) -> Result<(), ItemError> {
-        self.check_config(key, value)?;
+        self.check_config(topic, key, value)?;
         self.replication().set_topic_config(&mut self.proposal, topic, key, value)
     }
 
@@ -175,7 +176,7 @@ impl<'a, E: ControllerExtension> ExtensionTx<'a, E> {
 
     /// Elections and brokers rely on keys such as `min.insync.replicas`, so an invalid value must
     /// not reach the log.
-    fn check_config(&self, key: &str, value: Option<&str>) -> Result<(), ApiError> {
+    fn check_config(&self, topic: &str, key: &str, value: Option<&str>) -> Result<(), ApiError> {
         if key == SINGLE_OWNER_CONFIG {
             let message = format!("{key} needs a QuorumController, because only that has shards.");
             return Err(ApiError::new(ErrorCode::InvalidConfig, message));
@@ -192,7 +193,15 @@ impl<'a, E: ControllerExtension> ExtensionTx<'a, E> {
         }
 
         let Some(value) = value else { return Ok(()) };
-        check_topic_value(key, self.controller.config.plugins.topic_config_keys().get(key), value)
+        let definition = self.controller.config.plugins.topic_config_keys().get(key);
+        check_topic_value(key, definition, value)?;
+
+        match definition {
+            Some(definition) if self.image().configs().topic_config(topic, key) != Some(value) => {
+                check_value_size(definition, value)
+            }
+            _ => Ok(()),
+        }
     }
 }
 

@@ -294,7 +294,7 @@ impl Tx<'_> {
         check_new_topic_name(self.image_with_deleted_topics(), &topic.0.name)?;
 
         self.change(|controller, proposal| {
-            let (plan, _) = plan_topic(controller, proposal, &mut Default::default(), &topic.0)?;
+            let plan = plan_topic(controller, proposal, &mut Default::default(), &topic.0)?;
             Ok(controller.replication().write_topic(proposal, plan)?)
         })
     }

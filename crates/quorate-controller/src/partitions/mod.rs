@@ -40,9 +40,16 @@ pub(crate) fn for_each_selected<C: ControllerContext>(
             proposal.spend_budget(limit - chunk.partitions.len());
         }
 
-        // A partition without a change spends budget too, or a single step could scan all
-        // partitions.
         for (id, partition) in &chunk.partitions {
+            // One choice among thousands of workers can spend the budget of a whole step.
+            if proposal.is_budget_spent()
+                && let Some(position) = SelectionPosition::of(proposal.image().topics(), *id)
+            {
+                return Ok(Some(position));
+            }
+
+            // A partition without a change spends budget too, or a single step could scan all
+            // partitions.
             let records = proposal.records().len();
             handle(proposal, *id, partition)?;
             if proposal.records().len() == records {

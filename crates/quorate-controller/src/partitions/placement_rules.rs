@@ -5,7 +5,6 @@
 //! checked: it only restores what was there.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use quorate_engine::Proposal;
 use quorate_metadata::balancing::BrokerMark;
@@ -15,13 +14,17 @@ use quorate_placement::{
 };
 use quorate_types::{ErrorCode, NodeId};
 
-use super::topic_to_place::TopicToPlace;
+use super::topic_to_place::{MeteredTopic, TopicToPlace};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::ApiError;
 use crate::records::NewPartition;
 
 /// The budget of one call of the user's placer. By default a step then makes at most 250 calls.
 pub(crate) const PLACER_CALL_BUDGET: usize = 8;
+
+/// The most listed replicas of one topic, times the bytes of its rules. That allows 100,000
+/// replicas with rules of 40 bytes.
+const MAX_CHECKED_RULE_BYTES: usize = 4_000_000;
 
 /// Describes a broker or worker as the input of a placer or balancer, together with its drain or
 /// demotion mark. An unregistered broker is described as fenced.
@@ -40,7 +43,7 @@ pub(crate) fn describe_broker(
         directories: registered.iter().flat_map(|broker| broker.uncordoned_directories()).collect(),
         replica_count: counts.replicas,
         leader_count: counts.leaders,
-        labels: Arc::new(settings.labels),
+        labels: settings.labels,
         weight: settings.weight,
     };
     (broker, settings.mark)
@@ -72,24 +75,39 @@ pub(crate) fn check_rules_of_new_partitions<C: ControllerContext>(
     partitions: &[NewPartition],
 ) -> Result<(), ApiError> {
     let described = TopicToPlace::new(controller, proposal.state(), topic, new_configs);
+    let described = MeteredTopic::new(described);
     let mut rules = Rules::new(proposal.image(), placer);
     if !rules.has_rules(&described) {
         return Ok(());
     }
 
-    for (index, partition) in (start..).zip(partitions) {
-        let violations = rules
-            .check(&described, &partition.replicas.iter().copied().map(NodeId).collect::<Vec<_>>());
-        if violations.count > 0 {
-            let message = format!(
-                "The manual partition assignment for partition {index} violates a placement rule: {}",
-                violations.reason
-            );
-            return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
-        }
+    // The placer applies the whole text of the rules to each replica, and all in this step.
+    let replica_count: usize = partitions.iter().map(|partition| partition.replicas.len()).sum();
+    let max_replicas = MAX_CHECKED_RULE_BYTES / described.read_bytes().max(1);
+    if replica_count > max_replicas {
+        let message = format!(
+            "The manual partition assignment lists {replica_count} replicas, but with placement rules \
+             of this length the limit is {max_replicas}. Add the partitions in several requests."
+        );
+        return Err(ApiError::new(ErrorCode::PolicyViolation, message));
     }
 
-    proposal.spend_budget(partitions.len() * PLACER_CALL_BUDGET);
+    let first_violation = (start..).zip(partitions).find_map(|(index, partition)| {
+        let replicas: NodeList = partition.replicas.iter().copied().map(NodeId).collect();
+        let violations = rules.check(&described, &replicas);
+        (violations.count > 0).then_some((index, violations.reason))
+    });
+
+    // The work counts also if the last partition is rejected.
+    let rule_budget = described.into_budget();
+    proposal.spend_budget(partitions.len() * PLACER_CALL_BUDGET + rule_budget);
+
+    if let Some((index, reason)) = first_violation {
+        let message = format!(
+            "The manual partition assignment for partition {index} violates a placement rule: {reason}"
+        );
+        return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
+    }
     Ok(())
 }
 

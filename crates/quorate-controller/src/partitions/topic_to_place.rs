@@ -1,11 +1,13 @@
 //! A topic as a placer sees it.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use quorate_metadata::{MetadataImage, Topic};
 use quorate_placement::TopicDescriber;
 use quorate_types::{NodeId, TopicId};
 
+use crate::configuration::CONFIG_BYTES_PER_BUDGET_UNIT;
 use crate::context::ControllerContext;
 
 /// A topic as the placer sees it: its configuration and its replicas in an image.
@@ -76,5 +78,43 @@ impl<F: Fn(&str, Option<&str>) -> Option<String>> TopicDescriber for TopicToPlac
 
     fn replicas(&self, partition: i32) -> Option<Vec<NodeId>> {
         Some(self.existing_topic?.partition(partition)?.target_replicas().to_vec())
+    }
+}
+
+/// A topic that counts how much of its configuration the placer reads. A placer parses the rules in
+/// every call, so their length multiplies the work of many calls.
+pub(crate) struct MeteredTopic<T> {
+    topic: T,
+    read_bytes: Cell<usize>,
+}
+
+impl<T> MeteredTopic<T> {
+    pub(crate) fn new(topic: T) -> MeteredTopic<T> {
+        MeteredTopic { topic, read_bytes: Cell::new(0) }
+    }
+
+    pub(crate) fn read_bytes(&self) -> usize {
+        self.read_bytes.get()
+    }
+
+    /// The budget for what the placer has read.
+    pub(crate) fn into_budget(self) -> usize {
+        self.read_bytes.get() / CONFIG_BYTES_PER_BUDGET_UNIT
+    }
+}
+
+impl<T: TopicDescriber> TopicDescriber for MeteredTopic<T> {
+    fn name(&self) -> &str {
+        self.topic.name()
+    }
+
+    fn config(&self, name: &str) -> Option<String> {
+        let value = self.topic.config(name)?;
+        self.read_bytes.set(self.read_bytes.get() + value.len());
+        Some(value)
+    }
+
+    fn replicas(&self, partition: i32) -> Option<Vec<NodeId>> {
+        self.topic.replicas(partition)
     }
 }

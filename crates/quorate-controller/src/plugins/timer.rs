@@ -11,16 +11,21 @@ use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_metadata::authorizer::Principal;
 use quorate_placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, TopicDescriber, UsableBroker,
 };
 use quorate_protocol::messages::ApiKey;
+use quorate_types::__private::shorten_name;
 use quorate_types::{NodeId, Rng};
 
 use crate::ControllerTask;
 
 /// A tenth of the default fetch timeout, so that warnings precede the first election.
 const SLOW_PLUGIN_TIME: Duration = Duration::from_millis(200);
+
+/// A faster request or task cannot explain a slow round, so most need not be named.
+const MIN_NAMED_TIME: Duration = Duration::from_millis(1);
 
 pub(crate) type Clock = Arc<dyn Fn() -> Duration + Send + Sync>;
 
@@ -36,27 +41,34 @@ pub struct PluginTime {
 
 /// What the controller works on.
 #[derive(Clone, Copy)]
-pub(crate) enum Operation {
-    Request(ApiKey),
+pub(crate) enum Operation<'a> {
+    /// A request with its client, also if a broker has forwarded the request.
+    Request(ApiKey, &'a Principal),
     Task(ControllerTask),
 }
 
-impl fmt::Debug for Operation {
+impl fmt::Debug for Operation<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Operation::Request(api) => fmt::Debug::fmt(api, f),
+            Operation::Request(api, _) => fmt::Debug::fmt(api, f),
             Operation::Task(task) => fmt::Debug::fmt(task, f),
         }
     }
 }
 
-impl fmt::Display for Operation {
+impl fmt::Display for Operation<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Operation::Request(api) => write!(f, "the request {api}"),
+            Operation::Request(api, client) => f.write_str(&describe_request(*api, client)),
             Operation::Task(task) => write!(f, "the task {task:?}"),
         }
     }
+}
+
+/// Names a request in the warning about a slow round. A dry run or a read leaves no audit entry, so
+/// only this tells the operator who has sent it.
+pub fn describe_request(api: ApiKey, client: &Principal) -> String {
+    format!("the request {api} of {}", shorten_name(&client.to_string()).escape_debug())
 }
 
 pub(crate) struct PluginTimer {
@@ -71,7 +83,7 @@ struct TimerState {
     /// The times for the current request. Many short calls block as one long call does.
     current: BTreeMap<&'static str, Duration>,
     totals: BTreeMap<&'static str, PluginTime>,
-    slowest: Option<(Operation, Duration)>,
+    slowest: Option<(String, Duration)>,
 }
 
 /// Calls a function at the end of a scope, also after the panic of a plugin.
@@ -96,7 +108,7 @@ impl PluginTimer {
     }
 
     /// Handles a request or a task, and then logs each plugin that was slow.
-    pub(crate) fn time_request<T>(&self, request: Operation, handle: impl FnOnce() -> T) -> T {
+    pub(crate) fn time_request<T>(&self, request: Operation<'_>, handle: impl FnOnce() -> T) -> T {
         let Some(clock) = &self.clock else { return handle() };
         let began = clock();
         let _report = OnExit(|| self.report(request, clock().saturating_sub(began)));
@@ -104,7 +116,7 @@ impl PluginTimer {
     }
 
     /// The slowest request or task since the last call.
-    pub(crate) fn take_slowest(&self) -> Option<(Operation, Duration)> {
+    pub(crate) fn take_slowest(&self) -> Option<(String, Duration)> {
         self.state().slowest.take()
     }
 
@@ -121,10 +133,10 @@ impl PluginTimer {
         Some(plugin)
     }
 
-    fn report(&self, request: Operation, request_time: Duration) {
+    fn report(&self, request: Operation<'_>, request_time: Duration) {
         let mut state = self.state();
-        if state.slowest.is_none_or(|(_, slowest)| request_time > slowest) {
-            state.slowest = Some((request, request_time));
+        if request_time > state.slowest.as_ref().map_or(MIN_NAMED_TIME, |(_, slowest)| *slowest) {
+            state.slowest = Some((request.to_string(), request_time));
         }
 
         while let Some((plugin, time)) = state.current.pop_first() {
@@ -174,5 +186,13 @@ impl ReplicaPlacer for TimedPlacer {
         replicas: &[&UsableBroker],
     ) -> Option<RuleViolations> {
         self.timer.time_plugin("placer", || self.placer.check_rules(topic, replicas))
+    }
+
+    fn count_owner_violations(
+        &self,
+        topic: &dyn TopicDescriber,
+        workers: &[UsableBroker],
+    ) -> Vec<u32> {
+        self.timer.time_plugin("placer", || self.placer.count_owner_violations(topic, workers))
     }
 }

@@ -6,6 +6,7 @@ pub(crate) mod config;
 mod dispatch;
 pub(crate) mod error_responses;
 pub(crate) mod soft_state;
+pub(crate) mod steps;
 pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
@@ -19,13 +20,16 @@ use std::time::Duration;
 use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_engine::{CommandHandler, EarlyReturn, ReplicatedState, TransactionMarker};
 use quorate_metadata::authorizer::ClientAuthorizer;
-use quorate_metadata::{Features, InvalidRecord, MetadataImage, MetadataStateMachine};
+use quorate_metadata::{
+    AclOperation, Features, InvalidRecord, MetadataImage, MetadataStateMachine,
+};
 use quorate_placement::ReplicaPlacer;
 use quorate_protocol::messages::controller_registration::Feature;
 use quorate_protocol::messages::{ControllerRegistrationRequest, Request, Response};
 use quorate_protocol::records::{MetadataRecord, VersionedRecord};
 use quorate_types::{IncarnationId, MonoTime, NodeId, Offset};
 
+use crate::acls::node_identity::{check_node_request, sending_node};
 use crate::acls::required_operations::{cluster_authorization_error, denied_cluster_operation};
 use crate::cluster::ClusterControlManager;
 use crate::configuration::TopicConfigResolver;
@@ -141,8 +145,9 @@ impl QuorumController {
     }
 
     /// The request or task that has taken [longest](Self::with_clock) since the last call, such as
-    /// `the request DeleteAcls`, and its time. Call this after each round, to explain a slow one.
-    pub fn take_slowest_operation(&self) -> Option<(impl fmt::Display + use<>, Duration)> {
+    /// `the request DeleteAcls of User:alice`, and its time; `None` if none has taken more than a
+    /// millisecond. Call this after each round, to explain a slow one.
+    pub fn take_slowest_operation(&self) -> Option<(String, Duration)> {
         self.timer.take_slowest()
     }
 
@@ -214,10 +219,11 @@ impl QuorumController {
     fn authorize_api(
         &self,
         command: &ControllerCommand,
+        image: &MetadataImage,
         authorizer: &ClientAuthorizer<'_>,
     ) -> Result<(), ApiError> {
         if command.context.is_api_authorized {
-            return Ok(());
+            return check_role_again(&command.request, image, authorizer);
         }
         let denied =
             denied_cluster_operation(&self.config.plugins, authorizer, command.request.key());
@@ -232,6 +238,26 @@ impl QuorumController {
         ReplicationControlManager::new(self)
             .with_topic_defaults(self.config.num_partitions, self.config.default_replication_factor)
     }
+}
+
+/// The server has checked the request of a worker or a broker by the committed metadata. The id may
+/// have been registered in the other role since, and its epoch is easy to guess.
+fn check_role_again(
+    request: &Request,
+    image: &MetadataImage,
+    authorizer: &ClientAuthorizer<'_>,
+) -> Result<(), ApiError> {
+    let operation = AclOperation::CLUSTER_ACTION;
+    let Some(id) = sending_node(request).filter(|_| !authorizer.allows_cluster(operation)) else {
+        return Ok(());
+    };
+
+    // Without either permission, the server has admitted the client by rules of its own.
+    if !authorizer.allows_worker(id) && !authorizer.allows_broker(id) {
+        return Ok(());
+    }
+    check_node_request(authorizer, image, id, request)
+        .map_err(|_| cluster_authorization_error(operation))
 }
 
 impl ControllerContext for QuorumController {
@@ -345,12 +371,13 @@ impl CommandHandler for QuorumController {
             None => ClientAuthorizer::allow_all(),
         };
 
-        if let Err(error) = self.authorize_api(command, &authorizer) {
+        if let Err(error) = self.authorize_api(command, proposal.state(), &authorizer) {
             return dispatch::reject(proposal, command, &error);
         }
 
         let handle = || dispatch::handle_request(self, proposal, command, &authorizer);
-        self.timer.time_request(Operation::Request(command.request.key()), handle)
+        self.timer
+            .time_request(Operation::Request(command.request.key(), &context.principal), handle)
     }
 
     fn ordering_key(command: &ControllerCommand) -> Option<u64> {
@@ -364,6 +391,10 @@ impl CommandHandler for QuorumController {
     fn response_size(response: &Response) -> usize {
         match response {
             Response::CallManager(response) => response.payload.len(),
+            Response::CreateTopics(response) => {
+                let configs = response.topics.iter().flat_map(|topic| &topic.configs).flatten();
+                configs.map(|config| size_of_val(config) + config.name.len()).sum()
+            }
             Response::DescribeOfflinePartitions(_) => response.size(0).unwrap_or_default(),
             _ => 0,
         }
@@ -415,7 +446,7 @@ impl CommandHandler for QuorumController {
         // A client without the permission must not keep a dead broker alive.
         let authorizer = self.authorizer_for(state, &command.context);
         if let Request::BrokerHeartbeat(request) = &command.request
-            && self.authorize_api(command, &authorizer).is_ok()
+            && self.authorize_api(command, state, &authorizer).is_ok()
         {
             soft.managers.on_heartbeat_expired(state, request, command.context.received_at);
         }

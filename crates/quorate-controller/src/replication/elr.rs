@@ -13,6 +13,9 @@ use crate::error::ItemError;
 use crate::partitions::push_partition_change;
 use crate::records::{clear_elr_record, config_record};
 
+/// Looking for an ELR in this many partitions takes about as long as a record.
+const SCANNED_PARTITIONS_PER_BUDGET_UNIT: usize = 256;
+
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Sets a configuration of a topic, or deletes it if there is no value. A change of
     /// `min.insync.replicas` also clears the topic's ELRs. Does nothing if the topic already has
@@ -54,6 +57,14 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         if !proposal.image().features().is_elr_enabled() {
             return Ok(());
         }
+
+        // Applying the record scans the partitions.
+        let topics = proposal.image().topics();
+        let partition_count = match topic {
+            Some(name) => topics.by_name(name).map_or(0, |topic| topic.partition_count()),
+            None => topics.partition_count(),
+        };
+        proposal.spend_budget(partition_count / SCANNED_PARTITIONS_PER_BUDGET_UNIT);
         proposal.push_metadata(clear_elr_record(topic))
     }
 

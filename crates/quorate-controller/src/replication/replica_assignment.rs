@@ -19,6 +19,13 @@ use crate::partitions::placement_rules::{check_placer_result, describe_broker};
 use crate::partitions::topic_to_place::TopicToPlace;
 use crate::records::NewPartition;
 
+/// The most replicas that the placer chooses for one topic in one request. A topic is placed and
+/// written in one step, and a replication factor can be as large as the cluster.
+const MAX_PLACED_REPLICAS: usize = 100_000;
+
+/// A record with this many replicas takes about as long as one more record.
+const REPLICAS_PER_BUDGET_UNIT: usize = 8;
+
 /// The brokers that a controller offers to its placer for a replicated topic, with their racks,
 /// labels, weights and loads. Pass them to `PlacerSuite::cluster` to test a placer on your cluster.
 ///
@@ -32,6 +39,17 @@ pub fn usable_brokers(image: &MetadataImage) -> Vec<UsableBroker> {
 pub(super) fn check_partition_count(count: i32) -> Result<(), ApiError> {
     if count > MAX_NEW_PARTITIONS {
         let message = format!("{count} partitions are too many for one request");
+        return Err(ApiError::new(ErrorCode::PolicyViolation, message));
+    }
+    Ok(())
+}
+
+fn check_replica_count(count: usize) -> Result<(), ApiError> {
+    if count > MAX_PLACED_REPLICAS {
+        let message = format!(
+            "{count} new replicas exceed the limit of {MAX_PLACED_REPLICAS} for one topic in one \
+             request. Add the partitions in several requests."
+        );
         return Err(ApiError::new(ErrorCode::PolicyViolation, message));
     }
     Ok(())
@@ -127,6 +145,14 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         let offered = cache.offered_brokers(ActiveBrokers::from_proposal(proposal));
         let OfferedBrokers { ref avoided, cordoned, draining, .. } = *offered;
         let mut brokers = Cow::Borrowed(&offered.brokers[..]);
+
+        // The placer rejects a larger factor at once, with Kafka's error.
+        let factor = usize::try_from(spec.replication_factor).unwrap_or(0);
+        if factor <= brokers.len() + avoided.len() {
+            let partitions = usize::try_from(spec.partitions).unwrap_or(0);
+            check_replica_count(partitions * factor)?;
+            proposal.spend_budget(partitions * (factor / REPLICAS_PER_BUDGET_UNIT));
+        }
 
         let (rng, state) = proposal.rng_and_state();
         let described = TopicToPlace::new(self.controller, state, topic, new_configs);

@@ -8,6 +8,7 @@ use quorate_metadata::__private::deleted_topic_record;
 use quorate_metadata::{ConfigResource, MetadataImage, check_topic_name};
 use quorate_placement::PlacementSpec;
 use quorate_protocol::messages::create_topics::CreatableTopic;
+use quorate_types::__private::shorten_name;
 use quorate_types::{ErrorCode, LeaderEpoch, METADATA_TOPIC, NodeId, TopicId};
 
 use super::ReplicationControlManager;
@@ -22,6 +23,9 @@ use crate::records::{
     version_0_record,
 };
 use crate::shards::{check_single_owner_topic, take_single_owner_config};
+
+/// Removing this many partitions takes about as long as a record.
+const REMOVED_PARTITIONS_PER_BUDGET_UNIT: usize = 8;
 
 /// A new topic whose replicas are chosen, but which is not written yet.
 #[derive(Debug)]
@@ -180,7 +184,11 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             return Err(ApiError::with_default_message(ErrorCode::UnknownTopicId).into());
         };
 
-        if !topic.is_single_owner() {
+        // One small request can remove thousands of partitions, and a round has many requests.
+        let is_single_owner = topic.is_single_owner();
+        proposal.spend_budget(topic.partition_count() / REMOVED_PARTITIONS_PER_BUDGET_UNIT);
+
+        if !is_single_owner {
             proposal.push_metadata(remove_topic_record(id))?;
         } else if !proposal.image().is_being_deleted(id) {
             proposal.push_metadata(version_0_record(deleted_topic_record(id)))?;
@@ -265,7 +273,8 @@ pub(crate) fn new_topic_configs(
     let mut configs = BTreeMap::new();
     for entry in &topic.configs {
         let Some(value) = &entry.value else {
-            let message = format!("Null value not supported for topic configs: {}", entry.name);
+            let name = shorten_name(&entry.name);
+            let message = format!("Null value not supported for topic configs: {name}");
             return Err(ApiError::new(ErrorCode::InvalidConfig, message));
         };
         configs.insert(entry.name.clone(), value.clone());

@@ -19,6 +19,7 @@ use super::candidates::{Candidate, NoOwner, OwnerCandidates, fill_level};
 use super::crashes::has_silent_owner;
 use super::failures::{current_failure, end_quarantine, record_no_owner, was_on_flaky_worker};
 use super::health::suspect::{CrashHistory, ProvenProcesses, Suspicion, Tester};
+use super::placement::spend_budget_for_workers;
 use super::workers::{WorkerLocation, is_opening, is_preparing};
 use super::{ShardControlManager, ShardEvent, WorkerRank, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
@@ -286,7 +287,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
 }
 
 fn stays_in_quarantine<C: ControllerContext>(
-    proposal: &Proposal<'_, C>,
+    proposal: &mut Proposal<'_, C>,
     failure: &ShardFailure,
     history: CrashHistory,
 ) -> bool {
@@ -294,14 +295,16 @@ fn stays_in_quarantine<C: ControllerContext>(
         return false;
     };
 
-    let image = proposal.image();
-    let state = &proposal.managers().shards;
+    let crashes = &proposal.managers().shards.crashes;
     let is_flaky = was_on_flaky_worker(proposal, failure);
-    if !state.crashes.ends_quarantine(history, end, is_flaky, proposal.wall_time()) {
+    if !crashes.ends_quarantine(history, end, is_flaky, proposal.wall_time()) {
         return true;
     }
 
     // Quarantines end one at a time, or their shards could crash all workers at once.
+    spend_budget_for_workers(proposal);
+    let image = proposal.image();
+    let state = &proposal.managers().shards;
     state.workers.iter().any(|(id, worker)| worker.crash.is_none() && worker.is_testing(image, *id))
 }
 

@@ -13,7 +13,7 @@
 //! gets a shard if it is the only one in that shard's pool.
 
 use std::borrow::Cow;
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::fmt;
 
 use quorate_metadata::MetadataImage;
@@ -178,19 +178,27 @@ impl Exclusion {
     }
 }
 
+/// How many rules of the last topic each worker violates.
+#[derive(Debug)]
+struct TopicViolations {
+    topic: String,
+    of_workers: Vec<u32>,
+    /// These are counted only when an explanation needs them.
+    of_excluded: Vec<OnceCell<u32>>,
+}
+
 /// The workers that can receive shards now. The workers that violate the fewest placement rules
 /// come first. They are ordered by failures, then with demoted workers last, then by
 /// [`WorkerRank`].
 #[derive(Debug, Default)]
 pub struct OwnerCandidates {
-    /// A worker's counts include the shards that it is preparing. The list stays valid as long as
-    /// only shards change.
+    /// Sorted by id. A worker's counts include the shards that it is preparing. The list stays
+    /// valid as long as only shards change.
     workers: Vec<UsableBroker>,
     standings: Vec<Standing>,
     excluded: Vec<(UsableBroker, Exclusion)>,
     is_waiting_after_recovery: bool,
-    /// The last topic, and the number of its rules that each worker violates.
-    violations: Option<(String, Vec<u32>)>,
+    violations: Option<TopicViolations>,
     /// How often an explanation has asked the placer about an excluded worker.
     check_count: Cell<usize>,
 }
@@ -415,11 +423,6 @@ impl OwnerCandidates {
         self.check_count.take()
     }
 
-    /// The number of all workers, including the excluded ones.
-    pub(super) fn total_len(&self) -> usize {
-        self.workers.len() + self.excluded.len()
-    }
-
     pub(super) fn len(&self) -> usize {
         self.workers.len()
     }
@@ -468,7 +471,7 @@ impl OwnerCandidates {
     }
 
     fn position(&self, id: NodeId) -> Option<usize> {
-        self.workers.iter().position(|worker| worker.id == id)
+        self.workers.binary_search_by_key(&id, |worker| worker.id).ok()
     }
 
     fn has_room(&self, at: usize) -> bool {
@@ -493,12 +496,14 @@ impl OwnerCandidates {
 
     /// The positions of the workers that violate the fewest rules of the shard's topic.
     fn allowed_workers(&mut self, shard: ShardToPlace<'_>) -> Vec<usize> {
-        self.violations.take_if(|(topic, _)| topic != shard.topic.name());
-        let (_, counts) = self.violations.get_or_insert_with(|| {
-            let counts = self.workers.iter().map(|worker| count_violations(shard, worker));
-            (shard.topic.name().to_owned(), counts.collect())
+        self.violations.take_if(|known| known.topic != shard.topic.name());
+        let violations = self.violations.get_or_insert_with(|| TopicViolations {
+            topic: shard.topic.name().to_owned(),
+            of_workers: count_all_violations(shard, &self.workers),
+            of_excluded: vec![OnceCell::new(); self.excluded.len()],
         });
 
+        let counts = &violations.of_workers;
         let fewest = counts.iter().min();
         (0..counts.len()).filter(|at| counts.get(*at) == fewest).collect()
     }
@@ -522,7 +527,7 @@ impl OwnerCandidates {
 
         let mut named_count = 0;
         let mut is_temporary = false;
-        for (worker, exclusion) in &self.excluded {
+        for (at, (worker, exclusion)) in self.excluded.iter().enumerate() {
             // Hundreds of workers can be excluded at once, and thousands of shards then need an
             // explanation. So the placer is asked only about a worker that would change the result.
             let is_silent = *exclusion == Exclusion::Silent;
@@ -530,7 +535,9 @@ impl OwnerCandidates {
                 continue;
             }
             self.check_count.set(self.check_count.get() + 1);
-            if shard.is_some_and(|shard| count_violations(shard, worker) > 0) {
+            if let Some((shard, known)) = shard.zip(self.violations.as_ref())
+                && *known.of_excluded[at].get_or_init(|| count_violations(shard, worker)) > 0
+            {
                 continue;
             }
 
@@ -541,6 +548,14 @@ impl OwnerCandidates {
             }
         }
         NoOwner { reason, is_temporary, lacks_capacity: false }
+    }
+}
+
+fn count_all_violations(shard: ShardToPlace<'_>, workers: &[UsableBroker]) -> Vec<u32> {
+    match catch_panic(|| shard.placer.count_owner_violations(shard.topic, workers)) {
+        Ok(counts) if counts.len() == workers.len() => counts,
+        // A rule that fails for one worker must still apply to the others.
+        _ => workers.iter().map(|worker| count_violations(shard, worker)).collect(),
     }
 }
 

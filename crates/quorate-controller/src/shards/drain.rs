@@ -27,7 +27,7 @@ use quorate_metadata::{PartitionId, Selection};
 use quorate_types::NodeId;
 
 use super::candidates::{Candidate, ChosenOwner, OwnerCandidates};
-use super::placement::current_candidates;
+use super::placement::{current_candidates, spend_budget_for_workers};
 use super::{ShardControlManager, ShardEvent, WorkerRank, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
 
@@ -70,10 +70,24 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         };
         drain.waits_for_trials &= !skips_trials;
 
+        self.start_moves(proposal, drain)?;
+        spend_budget_for_workers(proposal);
+        Ok(())
+    }
+
+    fn start_moves(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        mut drain: Drain,
+    ) -> Result<(), EarlyReturn> {
+        let worker = drain.worker;
+
         // A shard that has moved is no longer selected, so the selection starts with the shards
         // that are moving or are next to move.
-        let mut room = proposal.image().balancer_settings().max_worker_moves.max(1);
-        let mut next = Some(SelectionPosition::default());
+        let max_moves = proposal.image().balancer_settings().max_worker_moves.max(1);
+        let mut room = max_moves;
+        let state = proposal.managers_mut().shards.worker_mut(worker);
+        let mut next = Some(std::mem::take(&mut state.drain_position));
         let mut staying_topic = None;
         while let Some(position) = next {
             let topics = proposal.image().topics();
@@ -82,7 +96,17 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             next = chunk.next;
 
             for (id, shard) in chunk.partitions {
-                if room == 0 || proposal.is_budget_spent() {
+                if room == 0 {
+                    return Ok(());
+                }
+
+                // Shards that have to stay can spend the whole budget. The next heartbeat then
+                // continues behind them, or the later shards would never move.
+                if proposal.is_budget_spent() {
+                    let position = SelectionPosition::of(proposal.image().topics(), id);
+                    if let Some(position) = position.filter(|_| room == max_moves) {
+                        proposal.managers_mut().shards.worker_mut(worker).drain_position = position;
+                    }
                     return Ok(());
                 }
 

@@ -11,7 +11,7 @@ use quorate_types::{NodeId, TopicId};
 use super::assignment::{Assignments, Backlog, Turn};
 use super::crashes::{allows_groups, revoke_crash};
 use super::failures::forget_common_failures;
-use super::placement::current_candidates;
+use super::placement::{current_candidates, spend_budget_for_workers};
 use super::workers::review_workers;
 use super::{
     ShardControlManager, ShardEvent, count_active_workers, is_single_owner, push_shard_event,
@@ -97,13 +97,17 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         worker: NodeId,
     ) -> Result<(), EarlyReturn> {
         let now = proposal.now();
-        let state = &mut proposal.managers_mut().shards;
-        state.worker_mut(worker).activity.on_session_started(now);
+        let image = proposal.image().clone();
+        proposal.managers_mut().shards.on_session_started(&image, worker, now);
+        drop(image);
+
         revoke_crash(proposal, worker);
         forget_common_failures(proposal);
         update_workers(proposal)?;
 
-        self.assign_shards(proposal, AssignmentCursor::default()).map(|_| ())
+        self.assign_shards(proposal, AssignmentCursor::default())?;
+        spend_budget_for_workers(proposal);
+        Ok(())
     }
 
     /// Continues a pass over the unowned shards. Returns the cursor for the next step, if there are
@@ -117,6 +121,11 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             let from = std::mem::take(&mut cursor.position);
             if turn != Turn::Ordinary && !proposal.image().has_shard_failures() {
                 continue;
+            }
+
+            // An idle cluster must not list its workers ten times a second.
+            if proposal.image().topics().leaderless().next().is_none() {
+                break;
             }
             let candidates = &mut current_candidates(proposal);
             if candidates.is_empty() || proposal.managers().shards.is_cold_start() {

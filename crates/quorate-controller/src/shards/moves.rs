@@ -10,7 +10,7 @@ use quorate_types::{ErrorCode, NodeId, TopicId, catch_panic};
 use super::assignment::{Assignments, Turn};
 use super::crashes::{other_workers, record_crash, record_session_loss};
 use super::failures::{current_failure, end_quarantine, keeps_failing};
-use super::placement::{WORKERS_PER_BUDGET_UNIT, current_candidates};
+use super::placement::{current_candidates, spend_budget_for_workers};
 use super::{ShardControlManager, ShardEvent, phase_of, push_shard_event, shard_event_record};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError};
@@ -181,9 +181,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             },
         )?;
 
-        // Listing the candidates costs time too, and one step can fence many workers. That time
-        // counts last, so that each step takes at least one shard.
-        proposal.spend_budget(candidates.total_len() / WORKERS_PER_BUDGET_UNIT);
+        // One step can fence many workers.
+        spend_budget_for_workers(proposal);
         Ok(next)
     }
 }

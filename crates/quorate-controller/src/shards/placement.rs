@@ -12,11 +12,19 @@ use super::candidates::{ChosenOwner, NoOwner, OwnerCandidates, ShardToPlace, pla
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::ApiError;
 use crate::partitions::placement_rules::check_placer_result;
-use crate::partitions::topic_to_place::TopicToPlace;
+use crate::partitions::topic_to_place::{MeteredTopic, TopicToPlace};
 use crate::records::NewPartition;
 
 /// A choice among this many workers takes about as long as a record.
-pub(super) const WORKERS_PER_BUDGET_UNIT: usize = 8;
+const WORKERS_PER_BUDGET_UNIT: usize = 8;
+
+/// Spends the budget for work that looks at every worker, such as listing the candidates. A round
+/// can have hundreds of heartbeats, and ends only if they count that work.
+///
+/// Call this after the shards are handled, so that each step handles at least one.
+pub(super) fn spend_budget_for_workers<C: ControllerContext>(proposal: &mut Proposal<'_, C>) {
+    proposal.spend_budget(proposal.image().broker_count() / WORKERS_PER_BUDGET_UNIT);
+}
 
 /// The workers that can get shards in the state of the proposal.
 pub(super) fn current_candidates<C: ControllerContext>(
@@ -62,6 +70,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         }
 
         let mut candidates = current_candidates(proposal);
+        spend_budget_for_workers(proposal);
+
         let unowned = || (0..spec.partitions).map(|_| NewPartition::shard(None)).collect();
         if candidates.is_empty() {
             return Ok(unowned());
@@ -73,14 +83,19 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
 
         let (rng, state) = proposal.rng_and_state();
         let placer = self.controller.placer();
-        let described = TopicToPlace::new(self.controller, state, topic, new_configs);
+        let described =
+            MeteredTopic::new(TopicToPlace::new(self.controller, state, topic, new_configs));
         let first =
             ShardToPlace { placer, topic: &described, index: spec.start_partition, failed_on: &[] };
         let place = |workers: &[_]| {
             let placed = placer.place(rng, &described, spec, workers).map_err(placer_refusal)?;
             Ok(check_placer_result(topic, spec, workers, &placed).map(|()| placed))
         };
-        let placed = match candidates.place_in_first_tier(first, |_| true, place) {
+        let result = candidates.place_in_first_tier(first, |_| true, place);
+        let rule_budget = described.into_budget();
+        proposal.spend_budget(rule_budget);
+
+        let placed = match result {
             Ok((placed, _)) => placed?,
             Err(reason) if reason.lacks_capacity => return Ok(unowned()),
             Err(reason) => {
@@ -119,13 +134,14 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         let failed_on = shard.map(|shard| shard.failed_on().to_vec()).unwrap_or_default();
 
         let (rng, state) = proposal.rng_and_state();
-        let topic = TopicToPlace::existing(self.controller, state, id.topic);
+        let topic = MeteredTopic::new(TopicToPlace::existing(self.controller, state, id.topic));
         let placer = self.controller.placer();
         let shard = ShardToPlace { placer, topic: &topic, index: id.index, failed_on: &failed_on };
         let result = choose(candidates, rng, shard);
 
         let work = candidates.len() + candidates.take_check_count();
-        proposal.spend_budget(work / WORKERS_PER_BUDGET_UNIT);
+        let rule_budget = topic.into_budget();
+        proposal.spend_budget(work / WORKERS_PER_BUDGET_UNIT + rule_budget);
         result
     }
 

@@ -12,7 +12,7 @@ use super::failures::{
     clear_failure, confirm_failures, count_failure, current_failure, record_failure, record_open,
     settle_shards,
 };
-use super::placement::current_candidates;
+use super::placement::{current_candidates, spend_budget_for_workers};
 use super::{ShardControlManager, ShardEvent, WorkerRank, is_single_owner, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::partitions::active_brokers::ActiveBrokers;
@@ -26,11 +26,20 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         worker: NodeId,
         reports: &[ShardReport],
     ) -> Result<(), EarlyReturn> {
-        if reports.is_empty() {
-            return settle_shards(proposal, worker);
-        }
+        // Listing the workers costs more than all else. The reports of a shard that opens need no
+        // such list, and neither do reports about the shards of other workers.
+        let needs_candidates = reports.iter().any(|report| {
+            let id = PartitionId::new(TopicId(report.topic_id), report.index);
+            !matches!(report.kind, ShardReport::OPENING | ShardReport::OPENED)
+                && proposal
+                    .image()
+                    .topics()
+                    .partition(id)
+                    .is_some_and(|shard| shard.has_replica(worker))
+        });
+        let mut candidates =
+            if needs_candidates { current_candidates(proposal) } else { Default::default() };
 
-        let mut candidates = current_candidates(proposal);
         for report in reports {
             let image = proposal.image();
             let id = PartitionId::new(TopicId(report.topic_id), report.index);
@@ -42,12 +51,21 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
 
             let phase = ShardPhase::of(&shard);
             if phase.owner() == Some(worker) && report.epoch == shard.leader_epoch.0 {
-                self.apply_owner_report(proposal, &mut candidates, id, phase, worker, report)?;
+                // A heartbeat cannot pause between its reports. So after its budget is spent, the
+                // shards that lose their owner wait for the periodic task.
+                let mut none = OwnerCandidates::default();
+                let offered = if proposal.is_budget_spent() { &mut none } else { &mut candidates };
+                self.apply_owner_report(proposal, offered, id, phase, worker, report)?;
             } else if phase.target() == Some(worker) && report.epoch == shard.partition_epoch.0 {
                 apply_target_report(proposal, &candidates, id, phase, worker, report)?;
             }
         }
-        settle_shards(proposal, worker)
+
+        settle_shards(proposal, worker)?;
+        if needs_candidates {
+            spend_budget_for_workers(proposal);
+        }
+        Ok(())
     }
 
     fn apply_owner_report(

@@ -4,15 +4,17 @@
 //! ejection ends only with a trial. Neither can depend on the balancer, which may be paused, and
 //! moves nothing if there are fewer shards than workers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::PartitionId;
 use quorate_metadata::shards::{EjectionCause, ShardPhase};
+use quorate_metadata::{PartitionId, Topic};
 use quorate_types::NodeId;
 
+use super::candidates::OwnerCandidates;
 use super::failures::keeps_failing;
-use super::placement::current_candidates;
+use super::placement::{current_candidates, spend_budget_for_workers};
 use super::{ShardControlManager, ShardEvent, WorkerRank, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
 
@@ -24,9 +26,19 @@ const TRIAL_SAMPLES: usize = 64;
 
 enum TrialShard {
     Found(PartitionId, ShardPhase),
-    /// The shards that the worker may own are moving, or have just failed.
+    /// The shards that the worker may own are moving or have just failed, or the search continues.
     Later,
     None,
+}
+
+/// The progress of a search for a trial's shard. Each topic costs a pass over all workers, so a
+/// search in a large cluster takes several heartbeats.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct TrialSearch {
+    next_topic: Arc<str>,
+    /// Whether the worker may own a shard that cannot move now.
+    has_busy_shard: bool,
+    has_skipped_shard: bool,
 }
 
 impl<C: ControllerContext> ShardControlManager<'_, C> {
@@ -53,6 +65,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         }
 
         let shard = self.find_trial_shard(proposal, worker);
+        spend_budget_for_workers(proposal);
+
         let state = proposal.managers_mut().shards.worker_mut(worker);
         match shard {
             TrialShard::Found(id, phase) if state.activity.session_age() >= TRIAL_DELAY => {
@@ -74,66 +88,89 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             return TrialShard::Later;
         }
 
+        let earlier = proposal.managers_mut().shards.worker_mut(worker).trial_search.take();
+        let mut search = earlier.unwrap_or_default();
+
         let image = proposal.image().clone();
-        let topics = image.topics().iter().filter(|topic| topic.is_single_owner());
-        let mut result = TrialShard::None;
-        let mut has_skipped_shard = false;
-        for topic in topics.filter(|topic| !image.is_being_deleted(topic.id())) {
-            let first = PartitionId::new(topic.id(), 0);
-            let is_allowed =
-                self.ask_candidates(proposal, &mut candidates, first, |candidates, _, shard| {
-                    candidates.list(shard).any(|candidate| candidate.broker.id == worker)
-                });
-            if !is_allowed {
+        let first_topic = search.next_topic.clone();
+        let topics = image.topics().iter_from(&first_topic);
+        let topics =
+            topics.filter(|topic| topic.is_single_owner() && !image.is_being_deleted(topic.id()));
+        for (searched_count, topic) in topics.enumerate() {
+            if searched_count > 0 && proposal.is_budget_spent() {
+                search.next_topic = topic.name().clone();
+                proposal.managers_mut().shards.worker_mut(worker).trial_search = Some(search);
+                return TrialShard::Later;
+            }
+
+            let found = self.search_topic(proposal, &mut candidates, &mut search, topic, worker);
+            if let Some((id, phase)) = found {
+                return TrialShard::Found(id, phase);
+            }
+        }
+        if search.has_busy_shard { TrialShard::Later } else { TrialShard::None }
+    }
+
+    fn search_topic(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        candidates: &mut OwnerCandidates,
+        search: &mut TrialSearch,
+        topic: Topic<'_>,
+        worker: NodeId,
+    ) -> Option<(PartitionId, ShardPhase)> {
+        let first = PartitionId::new(topic.id(), 0);
+        let is_allowed =
+            self.ask_candidates(proposal, candidates, first, |candidates, _, shard| {
+                candidates.list(shard).any(|candidate| candidate.broker.id == worker)
+            });
+        if !is_allowed {
+            return None;
+        }
+
+        // Start at random, so that no single shard is interrupted by every trial, or fails them
+        // all.
+        let count = topic.partition_count();
+        let start = proposal.rng().index(count.max(1)) as i32;
+        let shards = topic.partitions_from(start).chain(topic.partitions());
+        let shards = shards
+            .map(|(index, shard)| (PartitionId::new(topic.id(), index), ShardPhase::of(&shard)));
+        let mut samples: Vec<_> = shards.take(TRIAL_SAMPLES.min(count)).collect();
+
+        // Prefer shards with load, because an idle shard would stay open on read-only storage.
+        samples
+            .sort_by_key(|(id, _)| proposal.managers().loads.get(*id).is_none_or(|load| load == 0));
+
+        for (id, phase) in samples {
+            let failure = proposal.image().shard_failure(id);
+            let is_quarantined = failure.as_ref().is_some_and(|failure| failure.is_quarantined());
+            if phase.serving_owner() == Some(worker) || is_quarantined {
                 continue;
             }
 
-            // Start at random, so that no single shard is interrupted by every trial, or fails them
-            // all.
-            let count = topic.partition_count();
-            let start = proposal.rng().index(count.max(1)) as i32;
-            let shards = topic.partitions_from(start).chain(topic.partitions());
-            let shards = shards.map(|(index, shard)| {
-                (PartitionId::new(topic.id(), index), ShardPhase::of(&shard))
+            let chosen = self.ask_candidates(proposal, candidates, id, |candidates, rng, shard| {
+                candidates.choose(rng, shard, |candidate| candidate.broker.id == worker)
             });
-            let mut samples: Vec<_> = shards.take(TRIAL_SAMPLES.min(count)).collect();
-
-            // Prefer shards with load, because an idle shard would stay open on read-only storage.
-            samples.sort_by_key(|(id, _)| {
-                proposal.managers().loads.get(*id).is_none_or(|load| load == 0)
-            });
-
-            for (id, phase) in samples {
-                let is_quarantined =
-                    image.shard_failure(id).is_some_and(|failure| failure.is_quarantined());
-                if phase.serving_owner() == Some(worker) || is_quarantined {
-                    continue;
-                }
-                let chosen =
-                    self.ask_candidates(proposal, &mut candidates, id, |candidates, rng, shard| {
-                        candidates.choose(rng, shard, |candidate| candidate.broker.id == worker)
-                    });
-                if chosen.is_err() {
-                    continue;
-                }
-
-                // One corrupt shard must not block a rollout, but an outage of the storage must.
-                if !has_skipped_shard && was_broken_before(proposal, id, worker) {
-                    has_skipped_shard = true;
-                    continue;
-                }
-
-                let state = &proposal.managers().shards;
-                if matches!(phase, ShardPhase::Open { owner } if !state.is_on_trial(&image, owner))
-                    && image.shard_failure(id).is_none()
-                    && state.shards.get(&id).is_none_or(|shard| shard.can_move(proposal.now()))
-                {
-                    return TrialShard::Found(id, phase);
-                }
-                result = TrialShard::Later;
+            if chosen.is_err() {
+                continue;
             }
+
+            // One corrupt shard must not block a rollout, but an outage of the storage must.
+            if !search.has_skipped_shard && was_broken_before(proposal, id, worker) {
+                search.has_skipped_shard = true;
+                continue;
+            }
+
+            let state = &proposal.managers().shards;
+            if matches!(phase, ShardPhase::Open { owner } if !state.is_on_trial(proposal.image(), owner))
+                && failure.is_none()
+                && state.shards.get(&id).is_none_or(|shard| shard.can_move(proposal.now()))
+            {
+                return Some((id, phase));
+            }
+            search.has_busy_shard = true;
         }
-        result
+        None
     }
 }
 

@@ -3,20 +3,25 @@
 //! An ejected worker keeps the shards that it serves. The ejection is in the log. The evidence and
 //! the timers are not, so a failover only makes an ejection begin or end later.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::__private::worker_ejection_record;
+use quorate_metadata::__private::{SelectionPosition, worker_ejection_record};
 use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{BrokerRegistration, MetadataImage};
 use quorate_types::{MonoTime, NodeId};
 
 use super::health::crash::{Activity, Crash};
 use super::health::worker::{WorkerHealth, WorkerRank};
-use super::placement::current_candidates;
+use super::placement::{current_candidates, spend_budget_for_workers};
+use super::trials::TrialSearch;
 use super::{ShardLeaderState, phase_of};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::records::version_0_record;
+
+/// How many of the previous processes at its address a worker remembers.
+const MAX_PREDECESSORS: usize = 8;
 
 /// Identifies a worker across restarts. A restart generates a new id, unless the id is fixed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,11 +32,21 @@ pub(super) enum WorkerLocation {
 
 impl WorkerLocation {
     pub(super) fn of(worker: &BrokerRegistration) -> WorkerLocation {
-        match &worker.worker {
-            Some(info) if !info.address.is_empty() => WorkerLocation::Address(info.address.clone()),
-            _ => WorkerLocation::Id(worker.id),
+        match address_of(worker) {
+            Some(address) => WorkerLocation::Address(address.to_owned()),
+            None => WorkerLocation::Id(worker.id),
         }
     }
+}
+
+/// Whether `other` has registered before `worker` at the same address.
+fn is_predecessor(other: &BrokerRegistration, worker: &BrokerRegistration) -> bool {
+    other.epoch < worker.epoch
+        && address_of(worker).is_some_and(|address| address_of(other) == Some(address))
+}
+
+fn address_of(worker: &BrokerRegistration) -> Option<&str> {
+    worker.worker.as_ref().map(|info| info.address.as_str()).filter(|address| !address.is_empty())
 }
 
 /// One registration of a worker.
@@ -45,6 +60,12 @@ pub(super) struct WorkerState {
     pub(super) crash: Option<Crash>,
     /// Since when the worker has been leaving or marked.
     pub(super) drain_start: Option<MonoTime>,
+    /// Where its next heartbeat continues the drain. Mostly that is the first shard.
+    pub(super) drain_position: SelectionPosition,
+    /// The latest of the workers that had registered at its address when its session started.
+    predecessors: Vec<NodeId>,
+    /// Where the search for the shard of its trial continues with the next heartbeat.
+    pub(super) trial_search: Option<TrialSearch>,
 }
 
 impl WorkerState {
@@ -122,6 +143,19 @@ impl ShardLeaderState {
             && self.workers.get(&id).is_some_and(is_unsettled)
     }
 
+    /// Starts the session of a worker, and looks for its predecessors. That passes all workers, so
+    /// it is done only now, and not each time that the worker is considered for a shard.
+    pub(super) fn on_session_started(&mut self, image: &MetadataImage, id: NodeId, now: MonoTime) {
+        self.worker_mut(id).activity.on_session_started(now);
+
+        let Some(worker) = image.broker(id) else { return };
+        let mut earlier: Vec<_> =
+            image.brokers().filter(|other| is_predecessor(other, worker)).collect();
+        earlier.sort_unstable_by_key(|other| Reverse((other.is_active(), other.epoch)));
+        let latest = earlier.iter().take(MAX_PREDECESSORS).map(|other| other.id);
+        self.worker_mut(id).predecessors = latest.collect();
+    }
+
     /// Whether the worker has restarted, and the session of its previous process has yet to end.
     /// Only that end shows whether the worker is in a crash loop, or is needed for a test.
     pub(super) fn has_dying_predecessor(&self, image: &MetadataImage, id: NodeId) -> bool {
@@ -130,13 +164,13 @@ impl ShardLeaderState {
         };
 
         let started_at = state.activity.session_start();
-        let silent = self.workers.iter().filter(|(_, other)| {
+        let is_silent = |other: &WorkerState| {
             other.crash.is_none() && other.activity.last_heartbeat() < started_at
-        });
-        silent.filter_map(|(other, _)| image.broker(*other)).any(|other| {
+        };
+        state.predecessors.iter().filter_map(|other| image.broker(*other)).any(|other| {
             other.is_active()
-                && other.epoch < worker.epoch
-                && WorkerLocation::of(other) == WorkerLocation::of(worker)
+                && is_predecessor(other, worker)
+                && self.workers.get(&other.id).is_some_and(is_silent)
         })
     }
 
@@ -164,12 +198,14 @@ pub(crate) fn has_forfeited_session<C: ControllerContext>(
         worker.worker.as_ref().filter(|_| !worker.fenced).map(|info| info.session_timeout);
     let health = &mut proposal.managers_mut().shards.worker_mut(worker.id).health;
     let is_overdue = health.on_lease_report(!lacks_lease, session, now);
+    if !is_overdue || proposal.image().topics().broker_counts(worker.id).leaders == 0 {
+        return false;
+    }
 
+    spend_budget_for_workers(proposal);
     let state = &proposal.managers().shards;
     let has_lease = |id| state.workers.get(&id).is_some_and(|other| other.health.has_lease());
-    is_overdue
-        && proposal.image().topics().broker_counts(worker.id).leaders > 0
-        && current_candidates(proposal).standings().any(|(id, _)| has_lease(id))
+    current_candidates(proposal).standings().any(|(id, _)| has_lease(id))
 }
 
 /// Advances each worker's timers, and brings the ejections in the log up to date.

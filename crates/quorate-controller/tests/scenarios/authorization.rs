@@ -436,3 +436,18 @@ fn write_on_the_managers_topic_allows_only_calls_of_the_manager() {
         assert_eq!(denied_cluster_operation(&plugins, &authorizer, api).is_none(), is_allowed);
     }
 }
+
+/// The server admits a heartbeat for an id that is not registered yet. That heartbeat can wait in
+/// the queue while a broker registers with the id.
+#[test]
+fn an_admitted_request_is_denied_if_its_id_now_has_the_other_role() {
+    for (topic, is_fenced) in [("quorate:worker:1", false), ("quorate:broker:1", true)] {
+        let mut cluster = cluster_with_acls(&[(TOPIC_RESOURCE, topic, AclOperation::WRITE.0)]);
+        cluster.request_context.is_api_authorized = true;
+
+        let mut heartbeat = cluster.heartbeat_request(1);
+        heartbeat.want_fence = true;
+        cluster.as_user("alice", |cluster| cluster.send_heartbeat(heartbeat));
+        assert_eq!(cluster.is_fenced(1), is_fenced, "{topic}");
+    }
+}

@@ -119,5 +119,5 @@ fn a_new_command_has_a_size_and_matches_no_acl_of_the_local_host() {
 fn an_error_message_is_truncated_after_8_kib_between_two_characters() {
     let message = |text: String| ApiError::new(ErrorCode::InvalidRequest, text).message.unwrap();
     assert_eq!(message("x".repeat(8192)), "x".repeat(8192));
-    assert_eq!(message("€".repeat(20_000)), "€".repeat(8192 / 3) + "…");
+    assert_eq!(message("€".repeat(20_000)), "€".repeat(8192 / 3) + "...");
 }

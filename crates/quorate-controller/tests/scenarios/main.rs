@@ -46,3 +46,4 @@ mod stored_values;
 mod tokens;
 mod topics;
 mod unclean_recovery;
+mod value_limits;

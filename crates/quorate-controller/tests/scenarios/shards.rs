@@ -279,6 +279,28 @@ fn the_death_of_the_target_cancels_a_move_and_that_of_the_owner_completes_it() {
 }
 
 #[test]
+fn shards_that_have_to_stay_do_not_keep_a_drain_from_later_shards() {
+    let mut limits = EngineConfig::default();
+    limits.max_step_records = 2;
+    let mut cluster = Shards::with_limits(1, 1, Plugins::default(), limits);
+    let set = |cluster: &mut Shards, key, value| {
+        assert_eq!(cluster.0.alter_configs((4, "1"), &[(0, key, Some(value))]), ErrorCode::None);
+    };
+
+    // Reading this rule spends the budget of a heartbeat.
+    set(&mut cluster, "quorate.labels", "only=1");
+    cluster.0.set_topic_config("t", "quorate.placement.pool", &format!("only=1|{:0500}", 0));
+    assert_eq!(cluster.create("later", 1, 1), ErrorCode::None);
+    cluster.open_all(1);
+
+    cluster.add_worker(2);
+    set(&mut cluster, "quorate.mark", "drain");
+    cluster.run(STEP * 5, &[1, 2]);
+    assert_eq!(cluster.phase(0), open(1));
+    assert_eq!(cluster.0.image().shard_phase("later", 0).unwrap().target(), Some(NodeId(2)));
+}
+
+#[test]
 fn the_death_of_the_owner_cancels_a_trial() {
     let mut cluster = Shards::new(1, 2);
     cluster.create("u", 30, 1);

@@ -33,7 +33,7 @@ fn cluster_with_records(records: Vec<VersionedRecord>) -> TestController {
 }
 
 /// A cluster with the topic `old`, and one stored configuration.
-fn cluster_with_value(resource: (i8, &str), key: &str, value: &str) -> TestController {
+pub fn cluster_with_value(resource: (i8, &str), key: &str, value: &str) -> TestController {
     let topic =
         TopicRecord { name: "old".into(), topic_id: fixed_uuid(9, 9), ..Default::default() };
     let config = ConfigRecord {

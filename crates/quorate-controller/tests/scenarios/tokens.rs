@@ -234,6 +234,16 @@ fn older_responses_do_not_name_the_requester() {
 }
 
 #[test]
+fn the_owner_and_the_renewers_have_at_most_16_kib() {
+    let mut cluster = cluster_with_tokens();
+    let room = (16 << 10) - "User:alice".len() - "User:".len();
+    for (bytes, expected) in [(room, NoError), (room + 1, ErrorCode::InvalidRequest)] {
+        let response = create_token(&mut cluster, token_request(&[&"x".repeat(bytes)]));
+        assert_eq!(response.error_code, expected);
+    }
+}
+
+#[test]
 fn invalid_principals_are_rejected() {
     let mut cluster = cluster_with_tokens();
     let mut bad = token_request(&["bob", "carol"]);

@@ -4,7 +4,9 @@
 
 use std::sync::Arc;
 
-use super::{cut, quote};
+use quorate_types::__private::shorten;
+
+use super::quote;
 
 /// The maximum length of a name in the details, in bytes. Two of them fit in a line, also if all is
 /// escaped.
@@ -18,7 +20,7 @@ const SEPARATOR: &str = ", ";
 
 /// A name from a client, cut and quoted.
 pub(super) fn quote_name(name: &str) -> String {
-    quote(&cut(name, MAX_NAME_BYTES)).into_owned()
+    quote(&shorten(name, MAX_NAME_BYTES)).into_owned()
 }
 
 /// The parts of a resource's change, such as its keys, in lines.
@@ -37,7 +39,7 @@ impl DetailLines {
     }
 
     pub(super) fn add_part(&mut self, part: &str) {
-        let part = cut(part, MAX_LINE_BYTES);
+        let part = shorten(part, MAX_LINE_BYTES);
         let is_counting = !self.is_complete && self.parts_after_first_line > 0;
         let has_room = |line: &String| line.len() + SEPARATOR.len() + part.len() <= MAX_LINE_BYTES;
 

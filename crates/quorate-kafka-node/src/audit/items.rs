@@ -8,16 +8,17 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use quorate_controller::__private::{acl_operation_name, token_secret};
+use quorate_controller::__private::{MAX_TOKEN_PRINCIPAL_BYTES, acl_operation_name};
 use quorate_metadata::{AclOperation, ConfigKind, ResourceType};
 use quorate_protocol::messages::alter_configs::AlterConfigsResourceResponse;
 use quorate_protocol::messages::*;
 use quorate_protocol::records::EntityData;
+use quorate_types::__private::shorten;
 use quorate_types::{ErrorCode, TopicId, Uuid};
 
 use super::details::{DetailLines, MAX_LINE_BYTES, quote_name};
 use super::results::ResultCounts;
-use super::{AuditEvent, AuditResult, MAX_NAME_BYTES, MissingPermission, cut};
+use super::{AuditEvent, AuditResult, MAX_NAME_BYTES, MissingPermission};
 
 /// The number of elected partitions that always fit in a line.
 const PARTITIONS_PER_LINE: usize = 300;
@@ -95,7 +96,7 @@ pub(super) fn denied_item(permission: MissingPermission<'_>) -> Item {
     let kind = name_of(permission.resource_type.0, &RESOURCE_TYPES);
     let resource = match permission.resource_type {
         ResourceType::CLUSTER => kind.to_owned(),
-        _ => format!("{kind}:{}", cut(permission.name, MAX_NAME_BYTES)),
+        _ => format!("{kind}:{}", shorten(permission.name, MAX_NAME_BYTES)),
     };
     Item::new(resource, "", permission.error())
 }
@@ -220,15 +221,22 @@ fn single_item(event: &AuditEvent, request: &Request, response: &Response) -> Op
                 (Some(kind), Some(name)) if !name.is_empty() => format!("{kind}:{name}"),
                 _ => event.client.principal.to_string(),
             };
-            (token(Some(&response.token_id)), format!("owner {}", quote_name(&owner)))
+            let mut details = format!("owner {}", quote_name(&owner));
+
+            // The response has no message, so only this entry can name the limit.
+            if code == ErrorCode::InvalidRequest {
+                details += &format!(
+                    ", which together with the renewers exceeds {MAX_TOKEN_PRINCIPAL_BYTES} bytes"
+                );
+            }
+            (token(Some(&response.token_id)), details)
         }
-        (Request::RenewDelegationToken(request), _) => (
-            token(find_token_id(event, &request.hmac, code)),
-            format!("by {} ms", request.renew_period_ms),
-        ),
+        (Request::RenewDelegationToken(request), _) => {
+            (token(event.token_id.as_deref()), format!("by {} ms", request.renew_period_ms))
+        }
         (Request::ExpireDelegationToken(request), _) => {
             let details = format!("in {} ms", request.expiry_time_period_ms.max(0));
-            (token(find_token_id(event, &request.hmac, code)), details)
+            (token(event.token_id.as_deref()), details)
         }
 
         // Only the manager knows which parts of the payload are secret.
@@ -237,7 +245,7 @@ fn single_item(event: &AuditEvent, request: &Request, response: &Response) -> Op
         }
         _ => return None,
     };
-    Some(Item::new(resource, cut(&details, MAX_LINE_BYTES), code))
+    Some(Item::new(resource, shorten(&details, MAX_LINE_BYTES), code))
 }
 
 /// The items of `results`, each with the parts of all `changes` of its resource.
@@ -328,13 +336,10 @@ fn created_topics(
 fn deleted_topics(filter: &ItemFilter<'_>, response: &DeleteTopicsResponse) -> Vec<Item> {
     let event = filter.event;
     let item = |result: &delete_topics::DeletableTopicResult| {
-        let known = event
-            .metadata
-            .as_ref()
-            .and_then(|image| image.topics().by_id(TopicId(result.topic_id)));
+        let known = event.topic_names.get(&TopicId(result.topic_id));
         let resource = match (&result.name, known) {
             (Some(name), _) => topic(name),
-            (None, Some(known)) => topic(known.name()),
+            (None, Some(known)) => topic(known),
             (None, None) => "Topic".to_owned(),
         };
         let details = result.topic_id.non_zero().map(|id| format!("id {id}")).unwrap_or_default();
@@ -361,7 +366,7 @@ fn elections(
             for line in partitions.chunks(PARTITIONS_PER_LINE).filter(|_| filter.accepts(code)) {
                 let details = format!("{kind} election of partitions {}", join(line));
                 items.push(Item::new(
-                    topic(&cut(&elected.topic, super::MAX_NAME_BYTES)),
+                    topic(&shorten(&elected.topic, super::MAX_NAME_BYTES)),
                     details,
                     code,
                 ));
@@ -378,7 +383,7 @@ fn reassignments(
 ) -> Vec<Item> {
     // The name of a topic is repeated for each partition, and a request can contain a long one.
     let partition = |topic: &str, index: i32| {
-        format!("Partition:{}-{index}", cut(topic, super::MAX_NAME_BYTES / 2))
+        format!("Partition:{}-{index}", shorten(topic, super::MAX_NAME_BYTES / 2))
     };
 
     let results = response.responses.iter().flat_map(|topic| {
@@ -598,19 +603,6 @@ fn deleted_acls(
         }
     }
     items
-}
-
-/// The id of the token with this secret.
-fn find_token_id<'a>(event: &'a AuditEvent, secret: &[u8], code: ErrorCode) -> Option<&'a str> {
-    // The search computes the secret of every token, so a client must not cause it by guessing.
-    if matches!(event.result_of(code)?, AuditResult::Failed(_)) {
-        return None;
-    }
-
-    let image = event.metadata.as_ref()?;
-    let key = event.token_key.as_ref()?;
-    let mut ids = image.delegation_tokens().iter().map(|(id, _)| id);
-    ids.find(|id| token_secret(key, id) == secret)
 }
 
 fn topic(name: &str) -> String {

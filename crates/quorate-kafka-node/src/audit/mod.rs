@@ -28,18 +28,22 @@ mod rate_limit;
 mod results;
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_controller::__private::acl_operation_name;
-use quorate_controller::RequestContext;
+use quorate_controller::__private::{acl_operation_name, find_token_id};
+use quorate_controller::{ControllerSoftState, RequestContext};
 use quorate_metadata::authorizer::Principal;
 use quorate_metadata::{AclOperation, ConfigKind, MetadataImage, ResourceType};
 use quorate_protocol::codec::Reader;
 use quorate_protocol::messages::api_properties::api_properties;
-use quorate_protocol::messages::{ApiKey, Request, Response};
-use quorate_types::{ErrorCode, Secret};
+use quorate_protocol::messages::{
+    ApiKey, ExpireDelegationTokenRequest, RenewDelegationTokenRequest, Request, Response,
+};
+use quorate_types::__private::shorten;
+use quorate_types::{ErrorCode, TopicId};
 
 pub use self::items::resource_type_name;
 use self::items::{Item, ItemFilter};
@@ -139,10 +143,10 @@ pub struct AuditEvent {
     has_changed_log_levels: bool,
     /// The number of entries in a request that alters quotas.
     quota_entries: usize,
-    /// The metadata when the request arrived, if the request names topics by id or tokens by their
-    /// secret.
-    metadata: Option<Box<MetadataImage>>,
-    token_key: Option<Secret>,
+    /// The names of the existing topics that the request identifies by their ids.
+    topic_names: BTreeMap<TopicId, Arc<str>>,
+    /// The id of the existing token that the request identifies by its secret.
+    token_id: Option<String>,
     outcome: RequestOutcome,
     counts: ResultCounts,
     /// The items, if they have replaced the request and the response.
@@ -196,8 +200,8 @@ impl AuditEvent {
             is_uncommitted: false,
             has_changed_log_levels: false,
             quota_entries: 0,
-            metadata: None,
-            token_key: None,
+            topic_names: BTreeMap::new(),
+            token_id: None,
             outcome: RequestOutcome::Unknown,
             counts: ResultCounts::default(),
             items: None,
@@ -205,14 +209,15 @@ impl AuditEvent {
         }
     }
 
-    /// Keeps the `body` of an administrative request, and what is needed to name its resources
-    /// later.
+    /// Keeps the `body` of an administrative request, and the names of the resources that the
+    /// request identifies in another way. An event can wait in a queue, so it must not keep the
+    /// image: each old image keeps everything alive that has changed since.
     pub(crate) fn set_request(
         &mut self,
         request: &Request,
         body: &Bytes,
         image: &MetadataImage,
-        token_key: Option<&Secret>,
+        soft_state: Option<&ControllerSoftState>,
     ) {
         self.body = body.clone();
         match request {
@@ -226,14 +231,15 @@ impl AuditEvent {
             }
             Request::UpdateFeatures(request) => self.is_validation = request.validate_only,
 
-            Request::DeleteTopics(request)
-                if request.topics.iter().any(|topic| topic.name.is_none()) =>
-            {
-                self.metadata = Some(Box::new(image.clone()));
+            Request::DeleteTopics(request) => {
+                let ids = request.topics.iter().map(|topic| TopicId(topic.topic_id));
+                let topics = ids.filter_map(|id| image.topics().by_id(id));
+                self.topic_names = topics.map(|topic| (topic.id(), topic.name().clone())).collect();
             }
-            Request::RenewDelegationToken(_) | Request::ExpireDelegationToken(_) => {
-                self.metadata = Some(Box::new(image.clone()));
-                self.token_key = token_key.cloned();
+            Request::RenewDelegationToken(RenewDelegationTokenRequest { hmac, .. })
+            | Request::ExpireDelegationToken(ExpireDelegationTokenRequest { hmac, .. }) => {
+                let id = soft_state.and_then(|soft| find_token_id(soft, hmac));
+                self.token_id = id.map(str::to_owned);
             }
             _ => {}
         }
@@ -358,8 +364,7 @@ impl AuditEvent {
         self.omitted = omitted;
 
         self.body = Bytes::new();
-        self.metadata = None;
-        self.token_key = None;
+        self.topic_names.clear();
         if matches!(self.outcome, RequestOutcome::Responded(_)) {
             self.outcome = RequestOutcome::Listed;
         }
@@ -443,7 +448,7 @@ impl AuditEvent {
         let names = kind.len() + name.len() + self.client_id.as_ref().map_or(0, String::len);
         let content = match &self.items {
             Some(items) => items.iter().map(Item::size_bytes).sum(),
-            None => self.body.len() + 128 * self.counts.total(),
+            None => self.body.len() + 128 * (self.counts.total() + self.topic_names.len()),
         };
         size_of::<AuditEvent>() + names + content
     }
@@ -490,7 +495,7 @@ impl AuditEvent {
             _ => MAX_NAME_BYTES,
         };
         for item in items.iter_mut().filter(|item| item.resource.len() > max_bytes) {
-            item.resource = cut(&item.resource, max_bytes).into_owned();
+            item.resource = shorten(&item.resource, max_bytes).into_owned();
         }
         (items, filter.omitted())
     }
@@ -539,7 +544,7 @@ impl AuditEntry<'_> {
     pub fn fields(&self) -> Vec<(&'static str, Cow<'_, str>)> {
         let event = self.event;
         let principal = |caller: &Caller| {
-            Cow::from(cut(&caller.principal.to_string(), MAX_NAME_BYTES).into_owned())
+            Cow::from(shorten(&caller.principal.to_string(), MAX_NAME_BYTES).into_owned())
         };
 
         let mut fields = Vec::with_capacity(12);
@@ -550,7 +555,9 @@ impl AuditEntry<'_> {
 
         fields.push(("principal", principal(&event.client)));
         fields.push(("host", event.client.host.as_str().into()));
-        fields.extend(event.client_id.as_deref().map(|id| ("client_id", cut(id, MAX_NAME_BYTES))));
+        fields.extend(
+            event.client_id.as_deref().map(|id| ("client_id", shorten(id, MAX_NAME_BYTES))),
+        );
         if let Some(broker) = &event.broker {
             fields.push(("broker_principal", principal(broker)));
             fields.push(("broker_host", broker.host.as_str().into()));
@@ -587,13 +594,4 @@ fn quote(text: &str) -> Cow<'_, str> {
         return text.into();
     }
     format!("{text:?}").into()
-}
-
-/// The start of a text that is too long, followed by `...`.
-fn cut(text: &str, max_bytes: usize) -> Cow<'_, str> {
-    if text.len() <= max_bytes {
-        return text.into();
-    }
-    let end = (0..=max_bytes).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
-    format!("{}...", &text[..end]).into()
 }

@@ -289,7 +289,11 @@ impl BrokerNode {
                     "the controller rejected the registration with {error}; this node retries"
                 );
                 if error == ErrorCode::ClusterAuthorizationFailed {
-                    text += ". It needs Write on the topic quorate:worker:ID with its own id, or ClusterAction";
+                    let role = if self.broker.is_worker() { "worker" } else { "broker" };
+                    text += &format!(
+                        ". It needs Write on the topic quorate:{role}:ID with its own id, or ClusterAction; the \
+                         audit log of the active controller names what is missing"
+                    );
                 } else if error == ErrorCode::UnsupportedVersion && self.broker.is_worker() {
                     text += ". A worker needs a manager or quorate.shards.enable on all controllers, and a cluster \
                              without Kafka's own nodes, at a level that its program supports";

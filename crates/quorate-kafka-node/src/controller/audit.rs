@@ -80,9 +80,7 @@ impl PendingAudits {
         let view = permissions.view;
         let mut event = Box::new(AuditEvent::new(api, permissions.context, broker.cloned()));
         if is_administrative(api) {
-            let token_key =
-                view.config().delegation_tokens.as_ref().map(|tokens| &tokens.secret_key);
-            event.set_request(request, body, view.image, token_key);
+            event.set_request(request, body, view.image, view.replica.engine.soft_state());
         }
 
         let is_acknowledged_early =
@@ -204,13 +202,12 @@ impl PendingAudits {
     }
 
     /// The node stops, so it will not learn the outcome of the pending requests.
-    pub(super) fn abandon_all(&mut self, events: &mut EventQueue) {
-        // The APIs that check each resource take one step, so without a pending response they have
-        // appended nothing.
+    pub(super) fn abandon_all(&mut self, has_paused_commands: bool, events: &mut EventQueue) {
+        // A command that has neither a pending response nor an earlier step has appended nothing.
         for pending in std::mem::take(&mut self.waiting_for_response).into_values() {
             let outcome = match pending.restricted_bytes {
-                Some(_) => RequestOutcome::Failed(ErrorCode::NotController),
-                None => RequestOutcome::Unknown,
+                Some(_) if !has_paused_commands => RequestOutcome::Failed(ErrorCode::NotController),
+                _ => RequestOutcome::Unknown,
             };
             report(pending.event, outcome, events);
         }

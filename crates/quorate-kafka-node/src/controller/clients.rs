@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_broker::__private::unsupported_version_response;
-use quorate_controller::__private::command_api_error;
+use quorate_controller::__private::{command_api_error, describe_request};
 use quorate_controller::{ApiError, RequestContext};
 use quorate_engine::CommandError;
 use quorate_metadata::authorizer::Principal;
@@ -47,6 +47,8 @@ pub(super) struct Clients {
     rejection_quota: RejectionQuota,
     /// Until then, a principal that cannot be decoded is not reported again.
     next_principal_warning: MonoTime,
+    /// The request in the last frame, with its client, if the frame was authenticated.
+    last_request: Option<(ApiKey, Principal)>,
 }
 
 /// A request that its sender may make, as far as the permissions on the cluster decide that.
@@ -67,6 +69,7 @@ impl Clients {
             audits: PendingAudits::default(),
             rejection_quota: RejectionQuota::default(),
             next_principal_warning: MonoTime::ZERO,
+            last_request: None,
         }
     }
 
@@ -74,6 +77,10 @@ impl Clients {
     pub(super) fn set_time(&mut self, now: MonoTime) {
         self.connections.set_time(now);
         self.rejection_quota.set_time(now);
+    }
+
+    pub(super) fn describe_last_request(&self) -> Option<String> {
+        self.last_request.as_ref().map(|(api, client)| describe_request(*api, client))
     }
 
     /// Sends the responses to failed logins whose delay is over.
@@ -213,6 +220,8 @@ impl Clients {
         view: ControllerView<'_>,
         events: &mut EventQueue,
     ) -> Option<AdmittedRequest> {
+        self.last_request = None;
+
         let slot = self.connections.begin_request(conn)?;
         let connections = &mut self.connections;
         if !self.authenticator.authenticate_frame(now, slot, frame, view, connections, events) {
@@ -418,6 +427,8 @@ impl Clients {
         events: &mut EventQueue,
     ) -> Result<Request, (ErrorCode, String)> {
         let api = to.api();
+        self.last_request = Some((api, permissions.context.principal.clone()));
+
         let limits = RequestLimits::new(api, frame_bytes, permissions);
         if frame_bytes > limits.bytes {
             let reason =

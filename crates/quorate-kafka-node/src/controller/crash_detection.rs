@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use quorate_controller::__private::check_node_identity;
 use quorate_controller::{ControllerTask, RequestContext};
 use quorate_metadata::{AclOperation, Delta, MetadataImage};
 use quorate_node::events::NodeEvent;
@@ -145,7 +146,8 @@ pub(super) fn fetching_worker(
     let id = node_of_raft_client(context.client_id.as_deref()?).filter(|id| is_wanted(*id))?;
     let is_allowed = events.catch_panic(ApiKey::Fetch, |_| {
         let authorizer = view.authorizer_for(context);
-        authorizer.allows_cluster(AclOperation::CLUSTER_ACTION) || authorizer.allows_worker(id)
+        authorizer.allows_cluster(AclOperation::CLUSTER_ACTION)
+            || check_node_identity(&authorizer, view.image, id).is_ok()
     });
     is_allowed.unwrap_or(false).then_some(id)
 }

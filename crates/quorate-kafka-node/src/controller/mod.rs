@@ -69,9 +69,6 @@ use crate::metrics::KafkaMetrics;
 /// The time limit of the leader transfer when a controller stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(900);
 
-/// A faster operation cannot explain a slow round, so most rounds need not format a name.
-const MIN_NAMED_OPERATION_TIME: Duration = Duration::from_millis(1);
-
 /// The configuration of a controller node.
 pub struct ControllerNodeConfig {
     /// Raft and its peers.
@@ -555,8 +552,11 @@ impl Node for ControllerNode {
     }
 
     fn take_slowest_operation(&mut self) -> Option<(String, Duration)> {
-        let (operation, time) = self.replica.engine.controller().take_slowest_operation()?;
-        (time >= MIN_NAMED_OPERATION_TIME).then(|| (operation.to_string(), time))
+        self.replica.engine.controller().take_slowest_operation()
+    }
+
+    fn describe_last_request(&self) -> Option<String> {
+        self.clients.describe_last_request()
     }
 
     fn metrics(&self, now: Now, event_loop: EventLoopMetrics) -> Option<KafkaMetrics> {

@@ -1,17 +1,21 @@
-//! What observers and workers may do without CLUSTER_ACTION.
+//! What observers, workers and data nodes may do without CLUSTER_ACTION.
 //!
 //! | Permission | APIs | In whose name |
 //! |---|---|---|
 //! | observer | Fetch, FetchSnapshot | none |
-//! | worker | Fetch, FetchSnapshot | none, or its own id unless a voter has that too |
-//! | | BrokerRegistration, BrokerHeartbeat, AlterPartition, AssignReplicasToDirs, AllocateProducerIds | its own id |
+//! | worker or broker | Fetch, FetchSnapshot | none, or its own id unless a voter has that too |
+//! | | BrokerRegistration, BrokerHeartbeat, AlterPartition, AssignReplicasToDirs, AllocateProducerIds | its own id, in its own role |
 //!
-//! Both may also send DescribeCluster, whose handler checks that. Everything in the log is known to
-//! them, including the epochs of other workers, so only the ACL shows who a request is from.
+//! All may also send DescribeCluster, whose handler checks that. Everything in the log is known to
+//! them, including the epochs of other nodes, so only the ACL shows who a request is from.
 
-use quorate_controller::__private::cluster_authorization_error;
+use quorate_controller::__private::{
+    check_node_identity, check_node_request, cluster_authorization_error, sending_node,
+};
 use quorate_metadata::AclOperation;
-use quorate_metadata::authorizer::{ClientAuthorizer, OBSERVER_RESOURCE, WORKER_RESOURCE_PREFIX};
+use quorate_metadata::authorizer::{
+    BROKER_RESOURCE_PREFIX, ClientAuthorizer, OBSERVER_RESOURCE, WORKER_RESOURCE_PREFIX,
+};
 use quorate_protocol::messages::api_properties::{ApiPermission, api_properties};
 use quorate_protocol::messages::{ApiKey, FetchRequest, Request};
 use quorate_raft::Role;
@@ -23,14 +27,14 @@ use super::authorization::{Denial, Permissions};
 #[derive(Debug, Clone, Copy)]
 pub(super) enum NodePermission {
     Observer,
-    Worker,
+    WorkerOrBroker,
 }
 
 impl NodePermission {
     pub(super) fn for_api(api: ApiKey) -> Option<NodePermission> {
         match api_properties(api).permission {
             ApiPermission::Observer => Some(NodePermission::Observer),
-            ApiPermission::Worker => Some(NodePermission::Worker),
+            ApiPermission::Worker => Some(NodePermission::WorkerOrBroker),
             _ => None,
         }
     }
@@ -39,24 +43,26 @@ impl NodePermission {
     pub(super) fn is_granted(self, authorizer: &ClientAuthorizer<'_>) -> bool {
         match self {
             NodePermission::Observer => authorizer.allows_observer(),
-            NodePermission::Worker => authorizer.allows_any_worker(),
+            NodePermission::WorkerOrBroker => {
+                authorizer.allows_any_worker() || authorizer.allows_any_broker()
+            }
         }
     }
 
     /// The ACL that grants it, for the reason of a denial.
     pub(super) fn acl_text(self) -> String {
+        let node =
+            format!("WRITE on the topic {WORKER_RESOURCE_PREFIX}ID or {BROKER_RESOURCE_PREFIX}ID");
         match self {
-            NodePermission::Observer => format!(
-                "READ on the topic {OBSERVER_RESOURCE}, or WRITE on {WORKER_RESOURCE_PREFIX}ID"
-            ),
-            NodePermission::Worker => format!("WRITE on the topic {WORKER_RESOURCE_PREFIX}ID"),
+            NodePermission::Observer => format!("READ on the topic {OBSERVER_RESOURCE}, or {node}"),
+            NodePermission::WorkerOrBroker => node,
         }
     }
 }
 
 impl Permissions<'_> {
-    /// Checks that an observer or a worker speaks only for itself. The client must be allowed to
-    /// use the API.
+    /// Checks that a node without CLUSTER_ACTION speaks only for itself. The client must be allowed
+    /// to use the API.
     ///
     /// It removes the directory id from their fetches. The leader keeps the progress of a replica
     /// by its id and directory, so a worker could otherwise acknowledge records for a controller
@@ -69,7 +75,7 @@ impl Permissions<'_> {
             return Ok(());
         }
 
-        let worker = match request {
+        match request {
             Request::Fetch(fetch) => {
                 // Without a replica id the directory names no replica. A recovered quorum needs it
                 // to spare a newer log.
@@ -82,21 +88,19 @@ impl Permissions<'_> {
                 // The version decides which of the two fields counts.
                 self.authorize_replica_id(fetch.replica_id)?;
                 self.authorize_replica_id(fetch.replica_state.replica_id)?;
-                return self.authorize_fetch_epoch(fetch);
+                self.authorize_fetch_epoch(fetch)
             }
             Request::FetchSnapshot(fetch) => {
                 let partitions = fetch.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
                 partitions.for_each(|partition| partition.replica_directory_id = Uuid::ZERO);
-                return self.authorize_replica_id(fetch.replica_id);
+                self.authorize_replica_id(fetch.replica_id)
             }
-            Request::BrokerRegistration(request) => request.broker_id,
-            Request::BrokerHeartbeat(request) => request.broker_id,
-            Request::AlterPartition(request) => request.broker_id,
-            Request::AssignReplicasToDirs(request) => request.broker_id,
-            Request::AllocateProducerIds(request) => request.broker_id,
-            _ => return Err(denial("it requires CLUSTER_ACTION on the cluster".to_owned())),
-        };
-        authorize_worker(NodeId(worker), &self.authorizer)
+            command => match sending_node(command) {
+                Some(id) => check_node_request(&self.authorizer, self.view.image, id, command)
+                    .map_err(denial),
+                None => Err(denial("it requires CLUSTER_ACTION on the cluster")),
+            },
+        }
     }
 
     fn authorize_replica_id(&self, replica: i32) -> Result<(), Denial> {
@@ -113,7 +117,7 @@ impl Permissions<'_> {
                 "a fetch with the id of voter {id} requires CLUSTER_ACTION on the cluster"
             )));
         }
-        authorize_worker(id, &self.authorizer)
+        check_node_identity(&self.authorizer, self.view.image, id).map_err(denial)
     }
 
     /// A leader steps down for an observer that stays in a larger epoch. A reader must not cause
@@ -142,15 +146,7 @@ pub(super) fn fetching_replica(fetch: &FetchRequest) -> Option<NodeId> {
     NodeId::from_wire(fetch.replica_id.max(fetch.replica_state.replica_id))
 }
 
-fn authorize_worker(id: NodeId, authorizer: &ClientAuthorizer<'_>) -> Result<(), Denial> {
-    if authorizer.allows_worker(id) {
-        return Ok(());
-    }
-    Err(denial(format!(
-        "it requires CLUSTER_ACTION on the cluster, or WRITE on the topic {WORKER_RESOURCE_PREFIX}{id}"
-    )))
-}
-
-fn denial(reason: String) -> Denial {
+fn denial(reason: impl ToString) -> Denial {
+    let reason = reason.to_string();
     Denial { error: cluster_authorization_error(AclOperation::CLUSTER_ACTION), reason }
 }

@@ -15,7 +15,9 @@ use std::time::Duration;
 
 use quorate_metadata::AclOperation;
 use quorate_metadata::authorizer::Principal;
-use quorate_protocol::extensions::{Extension, ShardLoads, ShardReports};
+use quorate_protocol::extensions::{
+    BrokerLabels, DiskReport, Extension, LogReports, ShardLoads, ShardReports,
+};
 use quorate_protocol::messages::ApiKey;
 use quorate_types::MonoTime;
 
@@ -33,14 +35,22 @@ const QUOTA_INTERVAL: Duration = Duration::from_secs(10);
 /// A request up to this size is always decoded, so that its sender learns why it is denied.
 const MAX_ALWAYS_DECODED_BYTES: usize = 1024;
 
-/// The size of the requests of observers and workers, except those about partitions. It allows
+/// The size of the requests of nodes without CLUSTER_ACTION, except the two kinds below. It allows
 /// about a thousand log directories, which the controller compares with each other.
 const MAX_NODE_REQUEST_BYTES: usize = 16 << 10;
 
-/// The entries of a partition in the request of a worker: its topic, itself and its ISR. Each has
-/// at most 20 bytes.
-const WORKER_ENTRIES_PER_PARTITION: usize = 8;
-const WORKER_BYTES_PER_ENTRY: usize = 20;
+/// The size of their heartbeats. A worker reports its shards and their loads, and a data node its
+/// logs, its disk and its labels.
+const MAX_HEARTBEAT_BYTES: usize = {
+    let of_worker = ShardReports::MAX_BYTES + ShardLoads::MAX_BYTES;
+    let of_data_node = LogReports::MAX_BYTES + DiskReport::MAX_BYTES + BrokerLabels::MAX_BYTES;
+    MAX_NODE_REQUEST_BYTES + if of_worker > of_data_node { of_worker } else { of_data_node }
+};
+
+/// The entries in a data node's request about partitions, each of at most 20 bytes. The library
+/// sends a quarter of that at most, but earlier releases did not split their ISR changes.
+const MAX_DATA_NODE_ENTRIES: usize = 4 * MAX_ENTRIES;
+const BYTES_PER_ENTRY: usize = 20;
 
 /// The most that a request may have.
 pub(super) struct RequestLimits {
@@ -101,7 +111,6 @@ impl RequestLimits {
         frame_bytes: usize,
         permissions: &Permissions<'_>,
     ) -> RequestLimits {
-        let image = permissions.view.image;
         let is_broker = || permissions.authorizer.allows_cluster(AclOperation::CLUSTER_ACTION);
         let usual = RequestLimits { bytes: 2 << 20, entries: MAX_ENTRIES };
 
@@ -117,29 +126,22 @@ impl RequestLimits {
             | ApiKey::IncrementalAlterConfigs
             | ApiKey::AlterPartitionReassignments => RequestLimits { bytes: 10 << 20, ..usual },
 
-            // A broker may lead any number of partitions, and a worker as many as exist.
+            // Kafka's brokers send the changes of any number of partitions at once. A worker has no
+            // replicas, and needs neither request.
             ApiKey::AlterPartition | ApiKey::AssignReplicasToDirs => {
                 if is_broker() {
                     return RequestLimits { bytes: usize::MAX, entries: usize::MAX };
                 }
-                if permissions.authorize(api).is_err() {
+                if !permissions.authorizer.allows_any_broker() {
                     return usual;
                 }
-                let partition_count = image.topics().partition_count();
-                let entries = MAX_ENTRIES + partition_count * WORKER_ENTRIES_PER_PARTITION;
-                RequestLimits { bytes: entries * WORKER_BYTES_PER_ENTRY, entries }
+                let entries = MAX_DATA_NODE_ENTRIES;
+                RequestLimits { bytes: entries * BYTES_PER_ENTRY, entries }
             }
 
-            // The reports about shards are one entry, and so are their loads.
-            ApiKey::BrokerHeartbeat
-                if frame_bytes > MAX_NODE_REQUEST_BYTES
-                    && image.features().has_tables()
-                    && !is_broker() =>
-            {
-                RequestLimits {
-                    bytes: MAX_NODE_REQUEST_BYTES + ShardReports::MAX_BYTES + ShardLoads::MAX_BYTES,
-                    entries: 1_000,
-                }
+            // Each kind of report is one entry.
+            ApiKey::BrokerHeartbeat if frame_bytes > MAX_NODE_REQUEST_BYTES && !is_broker() => {
+                RequestLimits { bytes: MAX_HEARTBEAT_BYTES, entries: 1_000 }
             }
 
             // The size comes first, so that the usual Fetch or heartbeat needs no lookup of ACLs.

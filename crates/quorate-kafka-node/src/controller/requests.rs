@@ -424,7 +424,9 @@ impl ControllerNode {
         {
             self.audit_uncommitted_response(id, response);
         }
-        self.clients.audits.abandon_all(&mut self.events);
+
+        let has_paused_commands = self.replica.engine.paused_job_count() > 0;
+        self.clients.audits.abandon_all(has_paused_commands, &mut self.events);
     }
 
     pub(super) fn respond(&mut self, to: &Responder, response: Response) {

@@ -188,7 +188,7 @@ fn a_name_that_is_too_long_is_rejected_with_a_message() {
     };
     assert_eq!(response.topics[0].error_code, ErrorCode::InvalidTopicException);
     let message = response.topics[0].error_message.as_deref().unwrap();
-    assert!(message.ends_with("üüü…"), "{} bytes", message.len());
+    assert!(message.contains("üüü...") && message.len() < 400, "{} bytes", message.len());
     assert_eq!(response.topics[1].error_code, ErrorCode::InvalidReplicationFactor);
 }
 

@@ -340,8 +340,8 @@ fn a_caller_without_permission_causes_neither_a_probe_nor_a_fencing() {
             resource_name: name.into(),
             ..acl("User:ANONYMOUS", "*", operation.0, AclPermission::ALLOW.0)
         };
-        let worker = if is_allowed { "quorate:worker:11" } else { "quorate:worker:12" };
-        create_acls(&mut cluster, id, vec![allow(AclOperation::WRITE, worker)]);
+        let node = if is_allowed { "quorate:broker:11" } else { "quorate:worker:11" };
+        create_acls(&mut cluster, id, vec![allow(AclOperation::WRITE, node)]);
 
         // The broker registers and is unfenced while the test is a super user.
         let request = registration(&cluster, target, &listener);

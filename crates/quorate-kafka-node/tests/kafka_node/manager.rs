@@ -22,7 +22,8 @@ use quorate_types::{ErrorCode, NodeId, Offset, catch_panic};
 use crate::fixtures::*;
 
 const SCHEMAS: Table<String, String> = Table::new("schemas");
-const NOTE: ConfigKey = ConfigKey::new("index.note", ConfigType::String);
+const NOTE: ConfigKey =
+    ConfigKey::new("index.note", ConfigType::String).with_max_value_bytes(30_000);
 const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A request is a verb and a name. The response is the number of load reports of this leadership.

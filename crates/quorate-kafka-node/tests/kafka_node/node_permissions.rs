@@ -1,4 +1,4 @@
-//! What observers and workers may do with their own permissions, and what they may not.
+//! What observers, workers and data nodes may do with their own permissions, and what they may not.
 //!
 //! The test and the simulated brokers are `User:ANONYMOUS`, which is no super user here.
 
@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use quorate_metadata::authorizer::AuthorizerConfig;
 use quorate_metadata::{AclOperation, AclPermission, PatternType, ResourceType};
+use quorate_protocol::codec::RawTaggedField;
+use quorate_protocol::extensions::{DiskReport, Extension, LogReports, WorkerRegistration};
 use quorate_protocol::messages::create_acls::AclCreation;
 use quorate_protocol::messages::*;
 use quorate_types::{ErrorCode, NodeId, Uuid};
@@ -35,6 +37,10 @@ fn prefixed(acl: AclCreation) -> AclCreation {
 
 fn observer_acl() -> AclCreation {
     allow(AclOperation::READ, "quorate:observer")
+}
+
+fn broker_acl(id: NodeId) -> AclCreation {
+    allow(AclOperation::WRITE, &format!("quorate:broker:{id}"))
 }
 
 fn worker_acl(id: NodeId) -> AclCreation {
@@ -140,10 +146,10 @@ fn an_observer_reads_the_log_and_the_cluster_id_and_nothing_else() {
 }
 
 #[test]
-fn a_worker_runs_with_its_permission_and_speaks_only_for_itself() {
+fn a_data_node_runs_with_its_permission_and_speaks_only_for_itself() {
     let own = broker(1);
     let other = broker(2);
-    let (mut cluster, id) = cluster_with(vec![worker_acl(own)]);
+    let (mut cluster, id) = cluster_with(vec![broker_acl(own)]);
     cluster.start(own);
     cluster.start(other);
     let is_active = |cluster: &TestCluster| {
@@ -161,9 +167,95 @@ fn a_worker_runs_with_its_permission_and_speaks_only_for_itself() {
     }
 }
 
+/// A registration that passes the checks of a controller with shards.
+fn registration(cluster: &TestCluster, id: NodeId, is_worker: bool) -> BrokerRegistrationRequest {
+    let image = cluster.image(controller(1)).unwrap();
+    let ranges = &image.controller(controller(1)).unwrap().features;
+    let features =
+        ranges.iter().map(|(name, range)| broker_registration::Feature::new(name, *range));
+
+    let mut request = BrokerRegistrationRequest {
+        broker_id: id.0,
+        cluster_id: CLUSTER.into(),
+        features: features.collect(),
+        ..Default::default()
+    };
+    if is_worker {
+        WorkerRegistration::default().add_to(&mut request.unknown_tags);
+    } else {
+        request.log_dirs = vec![Uuid::from_bytes([7; 16])];
+    }
+    request
+}
+
+/// A controller that allows workers. The test is allowed only `acls`, unless it forwards a request.
+fn cluster_with_shards(acls: Vec<AclCreation>) -> TestCluster {
+    let (mut cluster, id) = cluster_with(acls);
+    cluster.config(id).controller.shards_enable = true;
+    restart_controller(&mut cluster);
+    assert!(cluster.image(id).unwrap().features().has_tables());
+    cluster
+}
+
+fn register(cluster: &mut TestCluster, request: BrokerRegistrationRequest) -> Vec<ErrorCode> {
+    error_codes(&cluster.call(controller(1), &request.into()).unwrap())
+}
+
+#[test]
+fn the_permission_of_a_worker_registers_neither_a_broker_nor_a_listener() {
+    let id = NodeId(7);
+    let mut cluster = cluster_with_shards(vec![worker_acl(id)]);
+    let as_broker = registration(&cluster, id, false);
+    let as_worker = registration(&cluster, id, true);
+    let listener = controller_registration::Listener {
+        name: "CLIENTS".into(),
+        host: "elsewhere".into(),
+        port: 9092,
+        ..Default::default()
+    };
+    let listening = BrokerRegistrationRequest { listeners: vec![listener], ..as_worker.clone() };
+
+    // The same holds before and after the id is registered.
+    for _ in 0..2 {
+        assert_eq!(register(&mut cluster, as_broker.clone()), [DENIED]);
+        assert_eq!(register(&mut cluster, listening.clone()), [DENIED]);
+        assert_eq!(register(&mut cluster, as_worker.clone()), [ErrorCode::None]);
+    }
+}
+
+#[test]
+fn the_permission_of_one_role_does_not_speak_for_a_node_in_the_other_role() {
+    let id = NodeId(7);
+    for (is_worker, other_acl) in [(false, worker_acl(id)), (true, broker_acl(id))] {
+        let mut cluster = cluster_with_shards(vec![other_acl]);
+        restart_with_super_user(&mut cluster, ANONYMOUS);
+        let rightful = registration(&cluster, id, is_worker);
+        assert_eq!(register(&mut cluster, rightful), [ErrorCode::None]);
+        restart_with_super_user(&mut cluster, "User:admin");
+
+        assert!(!can_speak_for(&mut cluster, id));
+        let takeover = registration(&cluster, id, !is_worker);
+        assert_eq!(register(&mut cluster, takeover), [DENIED]);
+    }
+}
+
+#[test]
+fn the_heartbeat_of_a_data_node_has_room_for_its_largest_reports() {
+    let (mut cluster, id) = cluster_with(vec![broker_acl(NodeId(0))]);
+    let mut heartbeat = BrokerHeartbeatRequest::default();
+    for (tag, size) in
+        [(LogReports::TAG, LogReports::MAX_BYTES), (DiskReport::TAG, DiskReport::MAX_BYTES)]
+    {
+        heartbeat.unknown_tags.insert(RawTaggedField { tag, data: vec![0; size].into() });
+    }
+
+    let response = cluster.call(id, &heartbeat.into()).expect("the connection was closed");
+    assert_eq!(error_codes(&response), [ErrorCode::StaleBrokerEpoch]);
+}
+
 #[test]
 fn neither_sends_an_envelope_in_the_name_of_a_super_user() {
-    let (mut cluster, id) = cluster_with(vec![observer_acl(), worker_acl(broker(1))]);
+    let (mut cluster, id) = cluster_with(vec![observer_acl(), broker_acl(broker(1))]);
     let creations = vec![acl(ANONYMOUS, "*", AclOperation::ALL.0, AclPermission::ALLOW.0)];
     let inner = CreateAclsRequest { creations, ..Default::default() }.into();
     let response = cluster.call(id, &envelope("admin", [10, 0, 0, 1], &inner).into()).unwrap();
@@ -172,8 +264,8 @@ fn neither_sends_an_envelope_in_the_name_of_a_super_user() {
 }
 
 #[test]
-fn a_worker_with_the_id_of_a_voter_registers_but_does_not_fetch_as_that_voter() {
-    let (mut cluster, id) = cluster_with(vec![worker_acl(controller(1))]);
+fn a_data_node_with_the_id_of_a_voter_registers_but_does_not_fetch_as_that_voter() {
+    let (mut cluster, id) = cluster_with(vec![broker_acl(controller(1))]);
     for (version, request) in requests_of(id, epoch(&cluster)) {
         let is_fetch = matches!(request.key(), ApiKey::Fetch | ApiKey::FetchSnapshot);
         assert_eq!(is_denied(&mut cluster, version, &request), is_fetch, "{:?}", request.key());
@@ -181,9 +273,9 @@ fn a_worker_with_the_id_of_a_voter_registers_but_does_not_fetch_as_that_voter() 
 }
 
 #[test]
-fn a_worker_cannot_catch_up_in_the_name_of_a_future_voter() {
+fn a_data_node_cannot_catch_up_in_the_name_of_a_future_voter() {
     let (mut cluster, id) = cluster_with(vec![
-        worker_acl(controller(2)),
+        broker_acl(controller(2)),
         acl(ANONYMOUS, "*", AclOperation::DESCRIBE.0, AclPermission::ALLOW.0),
     ]);
     let mut request = fetch(controller(2).0, epoch(&cluster));
@@ -210,6 +302,7 @@ fn only_cluster_action_deposes_the_leader_with_a_larger_epoch() {
     let cluster_action = acl(ANONYMOUS, "*", AclOperation::CLUSTER_ACTION.0, 3);
     let cases = [
         (observer_acl(), -1, false),
+        (broker_acl(NodeId(7)), 7, false),
         (worker_acl(NodeId(7)), 7, false),
         (cluster_action, -1, true),
     ];
@@ -239,11 +332,11 @@ fn acls_for_topics_and_other_operations_grant_nothing() {
         prefixed(allow(all, "quorate")),
         allow(AclOperation::DESCRIBE, "quorate:observer"),
         allow(AclOperation::WRITE, "quorate:observer"),
-        allow(AclOperation::READ, "quorate:worker:11"),
-        allow(AclOperation::WRITE, "quorate:worker:"),
-        allow(AclOperation::WRITE, "quorate:worker:011"),
+        allow(AclOperation::READ, "quorate:broker:11"),
+        allow(AclOperation::WRITE, "quorate:broker:"),
+        allow(AclOperation::WRITE, "quorate:broker:011"),
         AclCreation { host: "10.9.9.9".into(), ..observer_acl() },
-        AclCreation { principal: "User:other".into(), ..worker_acl(broker(1)) },
+        AclCreation { principal: "User:other".into(), ..broker_acl(broker(1)) },
         AclCreation { resource_type: ResourceType::GROUP.0, ..observer_acl() },
         acl(ANONYMOUS, "*", AclOperation::DESCRIBE.0, AclPermission::ALLOW.0),
     ]);
@@ -264,16 +357,16 @@ fn allowing_everyone_without_an_acl_grants_nothing() {
 }
 
 #[test]
-fn a_prefix_admits_many_workers_and_a_denial_wins() {
+fn a_prefix_admits_many_nodes_and_a_denial_wins() {
     let deny = |acl| AclCreation { permission_type: AclPermission::DENY.0, ..acl };
-    let workers = prefixed(allow(AclOperation::WRITE, "quorate:worker:"));
-    let (mut cluster, _) = cluster_with(vec![workers, deny(worker_acl(broker(2)))]);
+    let nodes = prefixed(allow(AclOperation::WRITE, "quorate:broker:"));
+    let (mut cluster, _) = cluster_with(vec![nodes, deny(broker_acl(broker(2)))]);
     assert!(can_read_log(&mut cluster));
     assert!(can_speak_for(&mut cluster, broker(1)));
     assert!(!can_speak_for(&mut cluster, broker(2)));
 
     let ban = deny(allow(AclOperation::ALL, "*"));
-    let (mut cluster, _) = cluster_with(vec![observer_acl(), worker_acl(broker(1)), ban]);
+    let (mut cluster, _) = cluster_with(vec![observer_acl(), broker_acl(broker(1)), ban]);
     assert!(!can_read_log(&mut cluster));
     assert!(!can_speak_for(&mut cluster, broker(1)));
 }
@@ -281,7 +374,7 @@ fn a_prefix_admits_many_workers_and_a_denial_wins() {
 #[test]
 fn a_revoked_permission_ends_on_an_open_connection() {
     let alter = acl(ANONYMOUS, "*", AclOperation::ALTER.0, AclPermission::ALLOW.0);
-    let (mut cluster, id) = cluster_with(vec![observer_acl(), worker_acl(broker(1)), alter]);
+    let (mut cluster, id) = cluster_with(vec![observer_acl(), broker_acl(broker(1)), alter]);
     let conn = cluster.connect(id);
     let heartbeat = BrokerHeartbeatRequest { broker_id: broker(1).0, ..Default::default() };
     let requests: [Request; 2] = [fetch(-1, epoch(&cluster)).into(), heartbeat.into()];
@@ -310,8 +403,8 @@ fn a_revoked_permission_ends_on_an_open_connection() {
 }
 
 #[test]
-fn large_requests_in_the_name_of_another_worker_use_up_the_quota_of_rejections() {
-    let (mut cluster, id) = cluster_with(vec![worker_acl(broker(1))]);
+fn large_requests_in_the_name_of_another_node_use_up_the_quota_of_rejections() {
+    let (mut cluster, id) = cluster_with(vec![broker_acl(broker(1))]);
     let rack = Some("x".repeat(15_000));
     let forged = BrokerRegistrationRequest { broker_id: broker(2).0, rack, ..Default::default() };
     let forged = Request::from(forged);
@@ -323,14 +416,14 @@ fn large_requests_in_the_name_of_another_worker_use_up_the_quota_of_rejections()
 }
 
 #[test]
-fn a_worker_cannot_send_requests_of_any_size_in_its_own_name() {
-    let (mut cluster, id) = cluster_with(vec![worker_acl(NodeId(0))]);
+fn a_data_node_cannot_send_requests_of_any_size_in_its_own_name() {
+    let (mut cluster, id) = cluster_with(vec![broker_acl(NodeId(0))]);
     assert!(cluster.call(id, &alter_partitions(1000)).is_some());
 
     // The controller would compare each failed directory with each registered one.
     let directories = vec![Uuid::METADATA_TOPIC; 100_000];
     let requests: [Request; 3] = [
-        alter_partitions(110_000),
+        alter_partitions(410_000),
         BrokerRegistrationRequest { log_dirs: directories.clone(), ..Default::default() }.into(),
         BrokerHeartbeatRequest { offline_log_dirs: directories, ..Default::default() }.into(),
     ];

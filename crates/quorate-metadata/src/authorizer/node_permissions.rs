@@ -1,4 +1,4 @@
-//! The permissions of observers and workers, which Kafka does not have.
+//! The permissions of observers, workers and data nodes, which Kafka does not have.
 //!
 //! In Kafka every reader of the metadata log needs CLUSTER_ACTION, which equals a super user.
 //! `kafka-acls` accepts no new operations or resource types, so the smaller permissions are ACLs on
@@ -8,6 +8,7 @@
 //! |---|---|---|
 //! | an observer | READ | `quorate:observer` |
 //! | the worker with id 7 | WRITE | `quorate:worker:7` |
+//! | the broker with id 7 | WRITE | `quorate:broker:7` |
 //!
 //! Only an ACL whose name begins with `quorate:` grants these permissions. ACLs for `*`, shorter
 //! prefixes and `allow.everyone.if.no.acl.found` are meant for real topics, and the log contains
@@ -25,16 +26,21 @@ pub const OBSERVER_RESOURCE: &str = "quorate:observer";
 /// A worker needs WRITE on the topic with this name, followed by its id.
 pub const WORKER_RESOURCE_PREFIX: &str = "quorate:worker:";
 
+/// A broker without CLUSTER_ACTION needs WRITE on the topic with this name, followed by its id.
+pub const BROKER_RESOURCE_PREFIX: &str = "quorate:broker:";
+
 /// Whether a name stands for one of quorate's own permissions.
 pub(crate) fn is_reserved_resource(resource_type: ResourceType, name: &str) -> bool {
     resource_type == ResourceType::TOPIC && name.starts_with("quorate:")
 }
 
 impl ClientAuthorizer<'_> {
-    /// Whether the client has the permission of an observer or of any worker. Both may read the
-    /// metadata log.
+    /// Whether the client has the permission of an observer, or of any worker or broker. All of
+    /// them may read the metadata log.
     pub fn allows_observer(&self) -> bool {
-        self.allows_topic(AclOperation::READ, OBSERVER_RESOURCE) || self.allows_any_worker()
+        self.allows_topic(AclOperation::READ, OBSERVER_RESOURCE)
+            || self.allows_any_worker()
+            || self.allows_any_broker()
     }
 
     /// Whether the client has the permission of the worker with that id.
@@ -42,8 +48,23 @@ impl ClientAuthorizer<'_> {
         self.allows_topic(AclOperation::WRITE, &format!("{WORKER_RESOURCE_PREFIX}{id}"))
     }
 
+    /// Whether the client has the permission of the broker with that id. CLUSTER_ACTION does not
+    /// count here.
+    pub fn allows_broker(&self, id: NodeId) -> bool {
+        self.allows_topic(AclOperation::WRITE, &format!("{BROKER_RESOURCE_PREFIX}{id}"))
+    }
+
     /// Whether the client has the permission of at least one worker.
     pub fn allows_any_worker(&self) -> bool {
+        self.allows_any_id(WORKER_RESOURCE_PREFIX)
+    }
+
+    /// Whether the client has the permission of at least one broker.
+    pub fn allows_any_broker(&self) -> bool {
+        self.allows_any_id(BROKER_RESOURCE_PREFIX)
+    }
+
+    fn allows_any_id(&self, prefix: &str) -> bool {
         let Some(client) = &self.restricted_client else {
             return true;
         };
@@ -52,22 +73,23 @@ impl ClientAuthorizer<'_> {
         let acls = principals
             .into_iter()
             .flat_map(|principal| client.image.acls().reserved_for_principal(principal));
-        acls.filter_map(worker_resource).any(|name| self.allows_topic(AclOperation::WRITE, &name))
+        let mut names = acls.filter_map(|acl| node_resource(acl, prefix));
+        names.any(|name| self.allows_topic(AclOperation::WRITE, &name))
     }
 }
 
-/// A name that stands for the workers that an ACL covers; `None` if it covers none.
-fn worker_resource(acl: &Acl) -> Option<String> {
+/// A name that stands for the nodes with that prefix that an ACL covers; `None` if it covers none.
+fn node_resource(acl: &Acl, prefix: &str) -> Option<String> {
     let name = &*acl.resource_name;
     let is_prefix = acl.pattern_type == PatternType::PREFIXED;
 
-    // The `*` matches no literal ACL, so the denial of one worker does not affect the other workers
+    // The `*` matches no literal ACL, so the denial of one node does not affect the other nodes
     // that the prefix covers.
-    if is_prefix && WORKER_RESOURCE_PREFIX.starts_with(name) {
-        return Some(format!("{WORKER_RESOURCE_PREFIX}*"));
+    if is_prefix && prefix.starts_with(name) {
+        return Some(format!("{prefix}*"));
     }
 
-    let digits = name.strip_prefix(WORKER_RESOURCE_PREFIX)?;
+    let digits = name.strip_prefix(prefix)?;
     let is_id = digits.parse::<i32>().is_ok_and(|id| id >= 0 && id.to_string() == digits);
     is_id.then(|| if is_prefix { format!("{name}*") } else { name.to_owned() })
 }

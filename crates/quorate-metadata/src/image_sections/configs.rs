@@ -54,6 +54,23 @@ impl ConfigKind {
 
 type Values = Arc<BTreeMap<Arc<str>, Arc<str>>>;
 
+/// The configuration of one resource. It shares its memory with the image, and a clone copies a
+/// pointer.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ConfigValues(Option<Values>);
+
+impl ConfigValues {
+    /// The value of one key.
+    pub fn get(&self, key: &str) -> Option<&str> {
+        self.0.as_ref()?.get(key).map(|value| &**value)
+    }
+
+    /// The keys and values, by key.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        key_value_pairs(self.0.as_ref())
+    }
+}
+
 /// All dynamic configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Configs {
@@ -78,8 +95,16 @@ impl Configs {
     }
 
     /// The keys and values of one resource, by key.
-    pub fn entries(&self, resource: &ConfigResource) -> impl Iterator<Item = (&str, &str)> {
+    pub fn entries<'a>(
+        &'a self,
+        resource: &ConfigResource,
+    ) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
         key_value_pairs(self.by_resource.get(resource))
+    }
+
+    /// The configuration of one resource, for a caller that keeps it longer than the image.
+    pub fn values(&self, resource: &ConfigResource) -> ConfigValues {
+        ConfigValues(self.by_resource.get(resource).cloned())
     }
 
     /// The resources with configurations, by type and name.

@@ -20,7 +20,7 @@ use im::OrdMap;
 
 pub use acls::{Acl, AclId, AclOperation, AclPermission, Acls, PatternType, ResourceType};
 pub use cluster::{BrokerRegistration, Cluster, ControllerRegistration, RegisteredListener};
-pub use configs::{ConfigChange, ConfigKind, ConfigResource, Configs};
+pub use configs::{ConfigChange, ConfigKind, ConfigResource, ConfigValues, Configs};
 pub use delegation_tokens::{DelegationToken, DelegationTokens};
 pub use features::Features;
 pub use producer_ids::ProducerIds;

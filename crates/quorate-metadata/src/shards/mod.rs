@@ -23,6 +23,7 @@ pub(crate) mod table_records;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -191,7 +192,7 @@ pub struct WorkerInfo {
     pub address: String,
     /// The labels that the worker has registered. [`MetadataImage::broker_settings`] returns the
     /// effective labels, which include the operator's labels.
-    pub labels: BTreeMap<String, String>,
+    pub labels: Arc<BTreeMap<String, String>>,
     /// The worker's session timeout. Every controller honours this value, regardless of its own
     /// setting.
     pub session_timeout: Duration,
@@ -207,9 +208,10 @@ pub struct WorkerInfo {
 
 impl From<WorkerRegistration> for WorkerInfo {
     fn from(worker: WorkerRegistration) -> WorkerInfo {
+        let labels = worker.labels.into_iter().map(|label| (label.name, label.value));
         WorkerInfo {
             address: worker.address,
-            labels: worker.labels.into_iter().map(|label| (label.name, label.value)).collect(),
+            labels: Arc::new(labels.collect()),
             session_timeout: duration_from_ms(worker.session_timeout_ms),
             has_lease: worker.has_lease,
             is_ephemeral: worker.is_ephemeral,

@@ -40,6 +40,13 @@ pub enum Selection {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SelectionPosition(pub u32);
 
+impl SelectionPosition {
+    /// The position at which a walk continues with this partition; `None` if it does not exist.
+    pub fn of(topics: &Topics, id: PartitionId) -> Option<SelectionPosition> {
+        topics.by_id(id.topic)?.entry.ordinal(id.index).map(SelectionPosition)
+    }
+}
+
 /// The result of one call of [`select_chunk`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SelectionChunk {

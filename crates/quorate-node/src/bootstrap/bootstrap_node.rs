@@ -146,6 +146,13 @@ impl<C: MemberConfig> Node for BootstrapNode<C> {
         }
     }
 
+    fn describe_last_request(&self) -> Option<String> {
+        match &self.0 {
+            BootstrapStage::Discovery(..) => None,
+            BootstrapStage::Member(member) => member.describe_last_request(),
+        }
+    }
+
     fn metrics(&self, now: Now, event_loop: EventLoopMetrics) -> Option<Self::Metrics> {
         match &self.0 {
             BootstrapStage::Discovery(..) => C::discovery_metrics(),

@@ -52,8 +52,8 @@ fn rejection_reason(error: ErrorCode, cluster_id: &str) -> Option<String> {
         )),
         ErrorCode::ClusterAuthorizationFailed => Some(
             "the principal of this node is not authorized there; for a controller or a broker, add it to super.users, or \
-             allow it ClusterAction on the cluster; allow an observer Read on the topic quorate:observer, and a \
-             worker Write on quorate:worker:ID"
+             allow it ClusterAction on the cluster; allow an observer Read on the topic quorate:observer, a \
+             worker Write on quorate:worker:ID, and a data node Write on quorate:broker:ID"
                 .to_owned(),
         ),
         _ => None,

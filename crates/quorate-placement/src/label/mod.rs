@@ -4,8 +4,9 @@
 mod settings;
 mod weighted;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_types::__private::shorten_name;
 use quorate_types::{NodeId, Rng};
 
 pub use self::settings::InvalidPlacementConfig;
@@ -139,6 +140,30 @@ impl ReplicaPlacer for LabelPlacer {
         }
         Some(violations)
     }
+
+    fn count_owner_violations(
+        &self,
+        topic: &dyn TopicDescriber,
+        workers: &[UsableBroker],
+    ) -> Vec<u32> {
+        let Ok(settings) = Settings::from_topic(topic) else {
+            return vec![1; workers.len()];
+        };
+        let is_in_pool = settings.pool.matcher();
+        let is_preferred = settings.leaders.matcher();
+
+        // A single replica shares no failure domain, so it can only lack the label of a level.
+        let count = |worker: &UsableBroker| {
+            let levels = settings.spread.iter();
+            let missing_labels = levels.filter(|level| worker.label(&level.label).is_none());
+            let others = u32::from(!is_in_pool(worker)) + missing_labels.count() as u32;
+            if settings.leaders.is_empty() {
+                return others;
+            }
+            2 * others + u32::from(!is_preferred(worker))
+        };
+        workers.iter().map(count).collect()
+    }
 }
 
 fn count_violations(
@@ -149,7 +174,10 @@ fn count_violations(
     violations.keeps_rack_spread = settings.spread.is_empty();
     violations.domain_counts = vec![0; settings.spread.len()];
 
-    for (at, broker) in replicas.iter().enumerate() {
+    // The number and the replicas so far of each domain, by its outer domain and its label.
+    let mut domains = BTreeMap::new();
+
+    for broker in replicas {
         let id = broker.id;
         if let Some(condition) = settings.pool.unmet_condition(broker) {
             let config = LabelPlacer::POOL_CONFIG;
@@ -157,18 +185,22 @@ fn count_violations(
         }
 
         let config = LabelPlacer::SPREAD_CONFIG;
+        let mut outer_domain = None;
         for (depth, level) in settings.spread.iter().enumerate() {
             let label = &level.label;
             let max = level.replicas_max;
-            let Some(value) = broker.label(label) else {
+            let value = broker.label(label);
+
+            let unused = domains.len();
+            let (domain, count) = domains.entry((outer_domain, value)).or_insert((unused, 0));
+            let neighbours = *count;
+            *count += 1;
+            outer_domain = Some(*domain);
+
+            let Some(value) = value else {
                 violations.add(format_args!("Broker {id} lacks the label {label} of {config}."));
                 continue;
             };
-            let shares_domain = |other: &&&UsableBroker| {
-                let mut levels = settings.spread[..=depth].iter();
-                levels.all(|level| other.label(&level.label) == broker.label(&level.label))
-            };
-            let neighbours = replicas[..at].iter().filter(shares_domain).count();
             violations.domain_counts[depth] += usize::from(neighbours == 0);
             if neighbours >= max {
                 violations.add(format_args!(
@@ -200,8 +232,9 @@ fn select_pool(
     brokers: &[UsableBroker],
     replicas: usize,
 ) -> Result<Vec<UsableBroker>, String> {
+    let is_in_pool = settings.pool.matcher();
     let is_allowed = |broker: &&UsableBroker| {
-        settings.pool.matches(broker) && settings.missing_spread_label(broker).is_none()
+        is_in_pool(broker) && settings.missing_spread_label(broker).is_none()
     };
     let mut pool: Vec<UsableBroker> = brokers.iter().filter(is_allowed).cloned().collect();
     pool.sort_unstable_by_key(|broker| broker.id);
@@ -211,7 +244,7 @@ fn select_pool(
 
     // A condition or a label that fits no broker at all is probably mistyped.
     for condition in &settings.pool.0 {
-        if !brokers.iter().any(|broker| condition.matches(broker)) {
+        if !brokers.iter().any(condition.matcher()) {
             let config = LabelPlacer::POOL_CONFIG;
             let known = describe(brokers, &condition.label);
             return Err(format!("No available broker matches {condition} of {config}. {known}"));
@@ -242,18 +275,31 @@ fn select_pool(
 /// A sentence with the values that the brokers have for a label, or else with the labels that they
 /// have.
 fn describe(brokers: &[UsableBroker], label: &str) -> String {
-    let list = |items: BTreeSet<&str>| {
-        let more = if items.len() > MAX_LISTED { ", ..." } else { "" };
-        items.into_iter().take(MAX_LISTED).collect::<Vec<_>>().join(", ") + more
-    };
-    let values: BTreeSet<&str> = brokers.iter().filter_map(|broker| broker.label(label)).collect();
-    if !values.is_empty() {
-        return format!("The values of {label} are: {}.", list(values));
+    let values = brokers.iter().filter_map(|broker| broker.label(label));
+    if let Some(values) = list_first(values) {
+        return format!("The values of {label} are: {values}.");
     }
 
-    let names = brokers.iter().flat_map(|broker| broker.labels.keys().map(String::as_str));
-    match names.collect::<BTreeSet<&str>>() {
-        names if names.is_empty() => "The brokers have no labels.".to_owned(),
-        names => format!("The labels of the brokers are: {}.", list(names)),
+    // The labels of a broker are sorted, so its later ones cannot be among the first.
+    let names = brokers.iter().flat_map(|broker| broker.labels.keys().take(MAX_LISTED + 1));
+    match list_first(names.map(String::as_str)) {
+        Some(names) => format!("The labels of the brokers are: {names}."),
+        None => "The brokers have no labels.".to_owned(),
     }
+}
+
+/// The first few of the distinct items in alphabetical order; `None` if there are no items.
+fn list_first<'a>(items: impl Iterator<Item = &'a str>) -> Option<String> {
+    let mut first = BTreeSet::new();
+    for item in items {
+        if first.insert(item) && first.len() > MAX_LISTED + 1 {
+            first.pop_last();
+        }
+    }
+
+    let mut listed = Vec::from_iter(first);
+    if let Some(further) = listed.get_mut(MAX_LISTED) {
+        *further = "...";
+    }
+    (!listed.is_empty()).then(|| shorten_name(&listed.join(", ")).into_owned())
 }

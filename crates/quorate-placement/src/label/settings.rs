@@ -1,5 +1,6 @@
 //! The topic configurations of the label placer, and their syntax.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use super::LabelPlacer;
@@ -85,8 +86,10 @@ impl Selector {
         self.0.iter().find(|condition| !condition.matches(broker))
     }
 
-    pub fn matches(&self, broker: &UsableBroker) -> bool {
-        self.unmet_condition(broker).is_none()
+    /// A test of whether a broker meets all conditions, for many brokers.
+    pub fn matcher(&self) -> impl Fn(&UsableBroker) -> bool {
+        let conditions: Vec<_> = self.0.iter().map(Condition::matcher).collect();
+        move |broker| conditions.iter().all(|matches| matches(broker))
     }
 }
 
@@ -104,18 +107,33 @@ impl Condition {
         let is_negated = label.ends_with('!');
         let label = label.strip_suffix('!').unwrap_or(label).trim();
 
-        let is_value = |value: &str| !value.trim().is_empty() && !value.contains('=');
-        if label.is_empty() || !alternatives.split('|').all(is_value) {
+        let has_empty_value = split_alternatives(alternatives).any(str::is_empty);
+        if label.is_empty() || has_empty_value || alternatives.contains('=') {
             return Err(invalid());
         }
         let alternatives = alternatives.trim().to_owned();
         Ok(Condition { label: label.to_owned(), alternatives, is_negated })
     }
 
-    pub fn matches(&self, broker: &UsableBroker) -> bool {
-        let is_listed = |value| self.alternatives.split('|').any(|listed| listed.trim() == value);
+    fn matches(&self, broker: &UsableBroker) -> bool {
+        self.matches_by(broker, |value| {
+            split_alternatives(&self.alternatives).any(|listed| listed == value)
+        })
+    }
+
+    /// The same test for many brokers. It splits the alternatives only once.
+    pub fn matcher(&self) -> impl Fn(&UsableBroker) -> bool {
+        let listed: BTreeSet<&str> = split_alternatives(&self.alternatives).collect();
+        move |broker| self.matches_by(broker, |value| listed.contains(value))
+    }
+
+    fn matches_by(&self, broker: &UsableBroker, is_listed: impl FnOnce(&str) -> bool) -> bool {
         broker.label(&self.label).is_some_and(is_listed) != self.is_negated
     }
+}
+
+fn split_alternatives(text: &str) -> impl Iterator<Item = &str> {
+    text.split(['|']).map(str::trim)
 }
 
 impl fmt::Display for Condition {

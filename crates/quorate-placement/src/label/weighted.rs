@@ -18,7 +18,8 @@
 //! one turn earlier. Then many small topics, and shards that are placed one by one, also follow the
 //! weights, but a new broker does not get most of a large topic.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
 
 use quorate_types::{NodeId, Rng};
 
@@ -31,9 +32,13 @@ const STRIDE: u128 = 1 << 48;
 
 /// The state of one call of the placer. Brokers are indexes into `brokers`.
 pub(super) struct WeightedPlacement<'a> {
-    settings: &'a Settings,
     brokers: &'a [UsableBroker],
-    leader_candidates: Vec<usize>,
+    /// Whether each broker matches the rule for leaders.
+    is_preferred: Vec<bool>,
+    /// Whether each broker has a replica of the current partition.
+    is_placed: Vec<bool>,
+    /// The brokers that may lead, by their next turn. A pool can have thousands of workers.
+    leader_queue: BinaryHeap<Reverse<(u128, usize)>>,
     /// The levels of the spread, then the racks.
     levels: Vec<Level>,
     replica_turns: Turns,
@@ -42,10 +47,11 @@ pub(super) struct WeightedPlacement<'a> {
 
 impl<'a> WeightedPlacement<'a> {
     /// `brokers` are in the pool and sorted by id.
-    pub fn new(rng: &mut Rng, settings: &'a Settings, brokers: &'a [UsableBroker]) -> Self {
+    pub fn new(rng: &mut Rng, settings: &Settings, brokers: &'a [UsableBroker]) -> Self {
+        let is_preferred: Vec<bool> = brokers.iter().map(settings.leaders.matcher()).collect();
         let unfenced = (0..brokers.len()).filter(|at| !brokers[*at].fenced);
         let mut leader_candidates: Vec<usize> =
-            unfenced.clone().filter(|at| settings.leaders.matches(&brokers[*at])).collect();
+            unfenced.clone().filter(|at| is_preferred[*at]).collect();
         if leader_candidates.is_empty() {
             leader_candidates = unfenced.collect();
         }
@@ -53,62 +59,86 @@ impl<'a> WeightedPlacement<'a> {
         let mut levels: Vec<Level> = Vec::new();
         for level in &settings.spread {
             let values = brokers.iter().map(|broker| broker.label(&level.label));
-            levels.push(Level::new(levels.last(), values, level.replicas_max));
+            add_level(&mut levels, values, level.replicas_max);
         }
         let racks = brokers.iter().map(|broker| broker.rack.as_deref());
-        levels.push(Level::new(levels.last(), racks, usize::MAX));
+        add_level(&mut levels, racks, usize::MAX);
 
         let all: Vec<usize> = (0..brokers.len()).collect();
+        let replica_turns = Turns::new(rng, brokers, &all, |broker| broker.replica_count);
+        let leader_turns =
+            Turns::new(rng, brokers, &leader_candidates, |broker| broker.leader_count);
+        let leader_queue =
+            leader_candidates.iter().map(|at| Reverse((leader_turns.next[*at], *at)));
+
         WeightedPlacement {
-            replica_turns: Turns::new(rng, brokers, &all, |broker| broker.replica_count),
-            leader_turns: Turns::new(rng, brokers, &leader_candidates, |broker| {
-                broker.leader_count
-            }),
-            settings,
             brokers,
-            leader_candidates,
+            is_preferred,
+            is_placed: vec![false; brokers.len()],
+            leader_queue: leader_queue.collect(),
             levels,
+            replica_turns,
+            leader_turns,
         }
     }
 
     /// The replicas of the next partition. There are fewer than `replicas` if the domains permit no
     /// more.
     pub fn place(&mut self, rng: &mut Rng, replicas: usize) -> Vec<NodeId> {
-        self.levels.iter_mut().for_each(|level| level.replica_counts.fill(0));
-
-        let candidates = self.leader_candidates.iter().copied();
-        let mut next = candidates.min_by_key(|at| self.leader_turns.next[*at]);
+        let mut next = self.leader_queue.pop().map(|Reverse((_, at))| at);
         if let Some(leader) = next {
             self.leader_turns.advance(rng, leader);
+            self.leader_queue.push(Reverse((self.leader_turns.next[leader], leader)));
         }
 
         let mut placed = Vec::with_capacity(replicas);
         while let Some(broker) = next {
             placed.push(broker);
+            self.is_placed[broker] = true;
             self.replica_turns.advance(rng, broker);
             for level in &mut self.levels {
                 level.replica_counts[level.domains[broker]] += 1;
             }
-            next = if placed.len() < replicas { self.next_follower(&placed) } else { None };
+            next = if placed.len() < replicas { self.next_follower() } else { None };
+        }
+
+        for &broker in &placed {
+            self.is_placed[broker] = false;
+            for level in &mut self.levels {
+                level.replica_counts[level.domains[broker]] = 0;
+            }
         }
 
         let followers = placed.get_mut(1..).unwrap_or_default();
         rng.shuffle(followers);
-        followers.sort_by_key(|at| {
-            let broker = &self.brokers[*at];
-            (!self.settings.leaders.matches(broker), broker.weight == 0)
-        });
+        followers.sort_by_key(|at| (!self.is_preferred[*at], self.brokers[*at].weight == 0));
         placed.into_iter().map(|at| self.brokers[at].id).collect()
     }
 
-    fn next_follower(&self, placed: &[usize]) -> Option<usize> {
+    fn next_follower(&self) -> Option<usize> {
         let has_room =
             |at| self.levels.iter().all(|level| level.replicas_near(at) < level.replicas_max);
         let crowding = |at| self.levels.iter().map(move |level| level.replicas_near(at));
         let turn = |at: usize| (self.brokers[at].fenced, self.replica_turns.next[at]);
 
-        let free = (0..self.brokers.len()).filter(|at| has_room(*at) && !placed.contains(at));
+        let free = (0..self.brokers.len()).filter(|at| !self.is_placed[*at] && has_room(*at));
         free.min_by(|a, b| crowding(*a).cmp(crowding(*b)).then_with(|| turn(*a).cmp(&turn(*b))))
+    }
+}
+
+/// Adds a level below the others. A level that divides no domain only adds its limit, so a rule
+/// that repeats a label does not slow down the choice of each replica.
+fn add_level<'a>(
+    levels: &mut Vec<Level>,
+    values: impl Iterator<Item = Option<&'a str>>,
+    replicas_max: usize,
+) {
+    let level = Level::new(levels.last(), values, replicas_max);
+    match levels.last_mut() {
+        Some(outer) if outer.domains == level.domains => {
+            outer.replicas_max = outer.replicas_max.min(replicas_max);
+        }
+        _ => levels.push(level),
     }
 }
 

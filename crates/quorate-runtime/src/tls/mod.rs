@@ -285,6 +285,11 @@ impl ServerTls {
         Ok(ServerTls(ReloadableConfig::new(listener, describe_stores(Some(key), trust))))
     }
 
+    /// Whether the listener refuses clients that present no trusted certificate.
+    pub fn requires_client_certificate(&self) -> bool {
+        self.0.current().client_auth == ClientAuth::Required
+    }
+
     /// Derives the name of a client's principal from the subject of its certificate, as Kafka's
     /// `ssl.principal.mapping.rules` do. If `map` returns `None`, the client is rejected. A
     /// listener with SASL does not use the mapping.

@@ -9,9 +9,9 @@ use quorate_broker::__private::{LeaseClock, ShardRunner, WorkerConfig};
 use quorate_broker::shards::{NotOwner, OpenShard, ShardOwner, ShardRef};
 use quorate_kafka_node::broker::BrokerNode;
 use quorate_kafka_node::events::PublishedMetadata;
+use quorate_metadata::balancing::{check_worker_sizes, format_labels};
 use quorate_metadata::shards::FIRST_DRAWN_ID;
-use quorate_protocol::codec::Message;
-use quorate_protocol::extensions::{Extension, WorkerRegistration};
+use quorate_protocol::extensions::{BrokerLabels, WorkerRegistration};
 use quorate_runtime::{
     ClientSecurity, MessageSender, NodeError, StartError, message_channel, os_seeded_rng,
 };
@@ -170,7 +170,8 @@ impl WorkerSpec {
     }
 
     /// Configures the worker's underlying broker, for example to serve Kafka's clients on a
-    /// listener, or to set its rack. The directories and the heartbeat interval are not used.
+    /// listener, or to set its rack. The directories and the heartbeat interval are not used. With
+    /// an authorizer, a worker that has a listener needs ClusterAction on the cluster.
     pub fn with_broker(mut self, change: impl FnOnce(BrokerSpec) -> BrokerSpec) -> WorkerSpec {
         self.broker = change(self.broker);
         self
@@ -260,15 +261,13 @@ impl WorkerSpec {
             )));
         }
 
-        // The rest of the limit is for the listeners and features in the same request.
-        let max_bytes = WorkerRegistration::MAX_BYTES / 2;
-        let encoded = WorkerRegistration::from(&self.config).to_bytes(0);
-        if !encoded.is_ok_and(|bytes| bytes.len() <= max_bytes) {
-            return Err(StartError::invalid_config(format!(
-                "the address and the labels of the worker exceed {max_bytes} bytes"
-            )));
-        }
-        self.broker.check_labels()
+        // The controller's refusal would name no reason.
+        self.broker.check_labels()?;
+        let worker = WorkerRegistration::from(&self.config).into();
+        let labels = Some(format_labels(&self.broker.labels));
+        let own = BrokerLabels { labels, ..Default::default() };
+        check_worker_sizes(&worker, &own, self.broker.rack.as_deref())
+            .map_err(|error| StartError::invalid_config(format!("the worker is invalid: {error}")))
     }
 
     fn start_threads(

@@ -197,7 +197,7 @@ async fn labels_are_merged_and_invalid_settings_are_refused() {
     expected.insert("zone".into(), "a".into());
     let is_labelled = |image: &MetadataImage| {
         let settings = image.broker_settings(id);
-        settings.labels == expected && settings.weight == 200
+        *settings.labels == expected && settings.weight == 200
     };
     cluster.wait_for(is_labelled).await;
 }

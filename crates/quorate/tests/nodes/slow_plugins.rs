@@ -210,7 +210,7 @@ fn the_attempts_of_an_outer_retry_loop_share_a_budget() {
 }
 
 #[test]
-fn a_slow_round_names_its_request() {
+fn a_slow_round_names_its_request_and_its_client() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("warnings");
     let subscriber = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN);
@@ -220,8 +220,9 @@ fn a_slow_round_names_its_request() {
     let client = cluster.manager_client();
     cluster.run(client.call(&true)).unwrap_err();
 
-    let is_named =
-        |line: &str| line.contains("slow_round") && line.contains("the request CallManager");
+    let is_named = |line: &str| {
+        line.contains("slow_round") && line.contains("the request CallManager of User:")
+    };
     let read = || fs::read_to_string(&path).unwrap();
     assert!(eventually(|| read().lines().any(is_named)), "{}", read());
 }

@@ -74,7 +74,7 @@ fn a_changed_configuration_reaches_the_storage_and_keeps_the_isr() {
 
     test.log.set_topic_config("t", "retention.ms", "5");
     assert_eq!(test.publish(), ["lead t-0@0"]);
-    assert_eq!(test.storage.replicas[&partition_id(1, 0)].configs["retention.ms"], "5");
+    assert_eq!(test.storage.replicas[&partition_id(1, 0)].configs.get("retention.ms"), Some("5"));
     assert_eq!(test.isr_of(partition_id(1, 0)), isr);
 }
 

@@ -232,7 +232,7 @@ impl ListedBroker {
             address: image.display_address(broker.id),
             disk,
             id: broker.id.0,
-            labels: settings.labels,
+            labels: (*settings.labels).clone(),
             leads: counts.leaders,
             mark: settings.mark.map(BrokerMark::name),
             replicas: counts.replicas,

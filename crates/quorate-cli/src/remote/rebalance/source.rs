@@ -4,7 +4,6 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use clap::Args;
@@ -220,6 +219,6 @@ pub fn usable_broker(image: &MetadataImage, id: NodeId) -> UsableBroker {
     let settings = image.broker_settings(id);
     let rack = image.broker(id).and_then(|broker| broker.rack.as_deref());
     let mut broker = UsableBroker::new(id.0, rack).with_weight(settings.weight);
-    broker.labels = Arc::new(settings.labels);
+    broker.labels = settings.labels;
     broker
 }

@@ -25,19 +25,32 @@ use quorate_protocol::messages::create_topics::{
 };
 use quorate_types::{ErrorCode, METADATA_TOPIC};
 
-use super::UniqueAndDuplicates;
-use super::steps::{Pass, TopicSteps};
+use super::{UniqueAndDuplicates, placement_budget};
 use crate::client_quotas::ControllerMutationQuota;
-use crate::configuration::check_configs;
+use crate::configuration::{CONFIG_BYTES_PER_BUDGET_UNIT, ConfigSource, check_configs};
 use crate::error::policy_error;
 use crate::features::check_tables_enabled;
 use crate::quorum_controller::Proposal;
+use crate::quorum_controller::steps::RequestSteps;
 use crate::replication::{
     MAX_NEW_PARTITIONS, PlacementCache, TopicPlan, check_new_topic_name, new_topic_configs,
 };
 use crate::{ApiError, ControllerCommand, ItemError, NewTopic, NewTopicReplicas, QuorumController};
 
-/// Handles CreateTopics, in [steps](super::steps).
+/// What one pass over the topics of a request keeps.
+struct PassState {
+    quota: ControllerMutationQuota,
+    /// The topics that this pass has created.
+    created: BTreeSet<String>,
+}
+
+impl PassState {
+    fn new(quota: ControllerMutationQuota) -> PassState {
+        PassState { quota, created: BTreeSet::new() }
+    }
+}
+
+/// Handles CreateTopics, in [steps](RequestSteps).
 pub(crate) fn create_topics(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
@@ -49,7 +62,7 @@ pub(crate) fn create_topics(
         proposal.set_dry_run();
     }
 
-    let resumed = TopicSteps::resume(proposal).map(Ok);
+    let resumed = RequestSteps::resume(proposal).map(Ok);
     let steps = match resumed
         .unwrap_or_else(|| check_request(controller, proposal, request, command, authorizer))
     {
@@ -57,21 +70,35 @@ pub(crate) fn create_topics(
         Err(error) => return Ok(create_topics_error_response(request, &error)),
     };
 
-    let done = steps.run(proposal, |proposal, cache, pass, position| {
-        let topic = &request.topics[position];
-        Ok(match ItemError::separate(create_topic(controller, proposal, cache, pass, topic))? {
+    let mut cache = PlacementCache::default();
+    let handle = |proposal: &mut Proposal<'_>, pass: &mut PassState, at: usize| {
+        let topic = &request.topics[at];
+        let created = create_topic(controller, proposal, &mut cache, pass, topic);
+        proposal.spend_budget(placement_budget(proposal) + validation_budget(topic));
+
+        Ok(match ItemError::separate(created)? {
             Ok(created) if authorizer.allows_topic(AclOperation::DESCRIBE_CONFIGS, &topic.name) => {
                 created
             }
             Ok(created) => hide_topic_configs(created),
             Err(error) => failed_topic(&topic.name, &error),
         })
-    })?;
+    };
+    let done = steps.run(proposal, handle, |_| Ok(()))?;
 
-    let Pass { results: mut topics, quota, .. } = done.final_pass;
+    // The configurations are hundreds of times as large as their request. They are added last, so
+    // that the paused requests do not hold them.
+    let mut topics = done.final_pass.results;
+    let defaults = describe_defaults(controller, proposal.state());
+    for (result, at) in topics.iter_mut().zip(done.wanted) {
+        if result.error_code.is_none() && result.topic_config_error_code.is_none() {
+            result.configs = Some(describe_new_topic(&defaults, &request.topics[at]));
+        }
+    }
+
     topics.extend(done.rejected);
     Ok(CreateTopicsResponse {
-        throttle_time_ms: quota.throttle_time_ms(),
+        throttle_time_ms: done.final_pass.state.quota.throttle_time_ms(),
         topics,
         ..Default::default()
     })
@@ -84,7 +111,7 @@ fn check_request(
     request: &CreateTopicsRequest,
     command: &ControllerCommand,
     authorizer: &ClientAuthorizer<'_>,
-) -> Result<TopicSteps<CreatableTopicResult>, ApiError> {
+) -> Result<RequestSteps<CreatableTopicResult, PassState>, ApiError> {
     let UniqueAndDuplicates { unique: names, duplicates } =
         request.topics.iter().map(|topic| topic.name.as_str()).collect();
     let unauthorized = unauthorized_topics(&names, authorizer);
@@ -117,8 +144,16 @@ fn check_request(
     let error = ApiError::new(ErrorCode::TopicAuthorizationFailed, "Authorization failed.");
     rejected.extend(unauthorized.into_iter().map(|name| failed_topic(name, &error)));
 
-    let quota = ControllerMutationQuota::for_request(proposal, command, 6);
-    Ok(TopicSteps::new(proposal, positions, rejected, max_records, quota))
+    let state = PassState::new(ControllerMutationQuota::for_request(proposal, command, 6));
+    let to_dry_run = |state: &PassState| PassState::new(state.quota.to_dry_run());
+    Ok(RequestSteps::new(proposal, positions, rejected, max_records, state, to_dry_run))
+}
+
+/// The budget for validating the configuration of a new topic.
+fn validation_budget(topic: &CreatableTopic) -> usize {
+    let entries = topic.configs.iter();
+    let bytes = entries.map(|entry| entry.name.len() + entry.value.as_ref().map_or(0, String::len));
+    bytes.sum::<usize>() / CONFIG_BYTES_PER_BUDGET_UNIT
 }
 
 /// The response to a request that fails as a whole.
@@ -166,7 +201,7 @@ fn create_topic(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
     cache: &mut PlacementCache,
-    pass: &mut Pass<CreatableTopicResult>,
+    pass: &mut PassState,
     topic: &CreatableTopic,
 ) -> Result<CreatableTopicResult, ItemError> {
     // As in Kafka, the topics of one request do not collide with each other. `plan_topic` still
@@ -176,7 +211,7 @@ fn create_topic(
         check_new_topic_name(proposal.state(), &topic.name)?;
     }
 
-    let (plan, config) = plan_topic(controller, proposal, cache, topic)?;
+    let plan = plan_topic(controller, proposal, cache, topic)?;
     let partitions = plan.partition_count();
     let factor = plan.replication_factor();
 
@@ -190,19 +225,17 @@ fn create_topic(
         topic_id: id.0,
         num_partitions: i32::try_from(partitions).unwrap_or(i32::MAX),
         replication_factor: i16::try_from(factor).unwrap_or(i16::MAX),
-        configs: Some(describe_new_topic(controller, proposal.state(), &config)),
         ..Default::default()
     })
 }
 
 /// Validates the configuration of a new topic, chooses its replicas, and applies the policy.
-/// Returns the plan and the configuration.
 pub(crate) fn plan_topic(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
     cache: &mut PlacementCache,
     topic: &CreatableTopic,
-) -> Result<(TopicPlan, BTreeMap<String, String>), ApiError> {
+) -> Result<TopicPlan, ApiError> {
     let config = new_topic_configs(topic)?;
     if config.contains_key(SINGLE_OWNER_CONFIG) {
         check_shards_enabled(controller, proposal)?;
@@ -215,7 +248,7 @@ pub(crate) fn plan_topic(
 
     let plan = controller.replication().plan_topic(proposal, cache, topic)?;
     check_new_topic(controller, topic, &config, &plan)?;
-    Ok((plan, config))
+    Ok(plan)
 }
 
 fn check_shards_enabled(
@@ -253,31 +286,45 @@ fn check_new_topic(
     controller.timer.time_plugin("create_topic_policy", check).map_err(policy_error)
 }
 
-/// The configurations that the response lists for a topic that was created with `configs`.
-fn describe_new_topic(
-    controller: &QuorumController,
+/// Each key with the entry that a response has for a topic that does not set the key.
+fn describe_defaults<'a>(
+    controller: &'a QuorumController,
     image: &MetadataImage,
-    configs: &BTreeMap<String, String>,
-) -> Vec<CreatableTopicConfigs> {
+) -> Vec<(&'a ConfigKey, CreatableTopicConfigs)> {
     let resolver = controller.topic_config_resolver(image);
-    let is_shown = |key: &&ConfigKey| !key.is_internal || configs.contains_key(key.name);
+    let describe = |key: &ConfigKey| {
+        let layer = resolver.effective_config_with_own_value(key, None);
+        CreatableTopicConfigs {
+            name: key.name.to_string(),
+            value: layer.value,
+            read_only: false,
+            config_source: layer.source.to_wire(),
+            is_sensitive: false,
+            ..Default::default()
+        }
+    };
 
     let keys = controller.config().plugins.topic_config_keys();
-    keys.iter()
-        .filter(is_shown)
-        .map(|key| {
-            let own = configs.get(key.name).map(String::as_str);
-            let layer = resolver.effective_config_with_own_value(key, own);
-            CreatableTopicConfigs {
-                name: key.name.to_string(),
-                value: layer.value,
-                read_only: false,
-                config_source: layer.source.to_wire(),
-                is_sensitive: false,
-                ..Default::default()
-            }
-        })
-        .collect()
+    keys.iter().map(|key| (key, describe(key))).collect()
+}
+
+/// The configurations that the response lists for a valid topic.
+fn describe_new_topic(
+    defaults: &[(&ConfigKey, CreatableTopicConfigs)],
+    topic: &CreatableTopic,
+) -> Vec<CreatableTopicConfigs> {
+    let own: BTreeMap<&str, &Option<String>> =
+        topic.configs.iter().map(|entry| (entry.name.as_str(), &entry.value)).collect();
+
+    let described = defaults.iter().filter_map(|(key, default)| match own.get(key.name) {
+        Some(&value) => Some(CreatableTopicConfigs {
+            value: value.clone(),
+            config_source: ConfigSource::Topic.to_wire(),
+            ..default.clone()
+        }),
+        None => (!key.is_internal).then(|| default.clone()),
+    });
+    described.collect()
 }
 
 fn failed_topic(name: &str, error: &ApiError) -> CreatableTopicResult {

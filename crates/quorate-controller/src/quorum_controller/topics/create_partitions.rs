@@ -9,14 +9,14 @@ use quorate_protocol::messages::create_partitions::{
 };
 use quorate_types::ErrorCode;
 
-use super::UniqueAndDuplicates;
-use super::steps::TopicSteps;
+use super::{UniqueAndDuplicates, placement_budget};
 use crate::client_quotas::ControllerMutationQuota;
 use crate::quorum_controller::Proposal;
+use crate::quorum_controller::steps::RequestSteps;
 use crate::replication::{PlacementCache, count_new_partitions};
 use crate::{ApiError, ControllerCommand, ItemError, QuorumController, error_code_and_message};
 
-/// Handles CreatePartitions, in [steps](super::steps).
+/// Handles CreatePartitions, in [steps](RequestSteps).
 pub(crate) fn create_partitions(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
@@ -29,19 +29,22 @@ pub(crate) fn create_partitions(
     }
 
     let steps =
-        TopicSteps::resume(proposal).unwrap_or_else(|| check_request(proposal, request, command));
-    let done = steps.run(proposal, |proposal, cache, pass, position| {
-        let topic = &request.topics[position];
+        RequestSteps::resume(proposal).unwrap_or_else(|| check_request(proposal, request, command));
+    let mut cache = PlacementCache::default();
+    let handle = |proposal: &mut Proposal<'_>, quota: &mut ControllerMutationQuota, at: usize| {
+        let topic = &request.topics[at];
         let result = if authorizer.allows_topic(AclOperation::ALTER, &topic.name) {
-            add_partitions(controller, proposal, cache, topic, &mut pass.quota)
+            add_partitions(controller, proposal, &mut cache, topic, quota)
         } else {
             Err(ErrorCode::TopicAuthorizationFailed.into())
         };
+        proposal.spend_budget(placement_budget(proposal));
         Ok(create_partitions_result(&topic.name, error_code_and_message(result)?))
-    })?;
+    };
+    let done = steps.run(proposal, handle, |_| Ok(()))?;
 
     Ok(CreatePartitionsResponse {
-        throttle_time_ms: done.final_pass.quota.throttle_time_ms(),
+        throttle_time_ms: done.final_pass.state.throttle_time_ms(),
         results: done.rejected.into_iter().chain(done.final_pass.results).collect(),
         ..Default::default()
     })
@@ -52,7 +55,7 @@ fn check_request(
     proposal: &Proposal<'_>,
     request: &CreatePartitionsRequest,
     command: &ControllerCommand,
-) -> TopicSteps<CreatePartitionsTopicResult> {
+) -> RequestSteps<CreatePartitionsTopicResult, ControllerMutationQuota> {
     let names = request.topics.iter().map(|topic| topic.name.as_str());
     let duplicates = names.collect::<UniqueAndDuplicates<_>>().duplicates;
     let error = (ErrorCode::InvalidRequest, Some("Duplicate topic name.".to_owned()));
@@ -68,7 +71,8 @@ fn check_request(
     }
 
     let quota = ControllerMutationQuota::for_request(proposal, command, 3);
-    TopicSteps::new(proposal, wanted, rejected.collect(), max_records, quota)
+    let to_dry_run = ControllerMutationQuota::to_dry_run;
+    RequestSteps::new(proposal, wanted, rejected.collect(), max_records, quota, to_dry_run)
 }
 
 /// The response to a request that fails as a whole.

@@ -5,13 +5,22 @@ mod create;
 mod create_partitions;
 mod delete;
 pub(crate) mod protected_topics;
-mod steps;
 
 use std::collections::BTreeSet;
 
 pub(crate) use create::{create_topics, create_topics_error_response, plan_topic};
 pub(crate) use create_partitions::{create_partitions, create_partitions_error_response};
 pub(crate) use delete::{delete_topics, delete_topics_error_response};
+
+use super::Proposal;
+use crate::partitions::placement_rules::PLACER_CALL_BUDGET;
+
+const BROKERS_PER_BUDGET_UNIT: usize = 50;
+
+/// The budget for placing one topic: the call of the placer, and the brokers that it looks at.
+fn placement_budget(proposal: &Proposal<'_>) -> usize {
+    PLACER_CALL_BUDGET + proposal.state().broker_count() / BROKERS_PER_BUDGET_UNIT
+}
 
 /// The items that occur once, and the items that occur more often.
 struct UniqueAndDuplicates<T> {

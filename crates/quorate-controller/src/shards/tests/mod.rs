@@ -154,7 +154,8 @@ fn apply(cluster: &mut Cluster<'_>, fact: Fact) -> Result<(), EarlyReturn> {
         Started(id, seconds) => {
             register(cluster, id, BrokerEpoch(cluster.next_offset().0), -1)?;
             *worker(cluster, id) = WorkerState::default();
-            worker(cluster, id).activity.on_session_started(ago(seconds));
+            let image = cluster.image().clone();
+            state(cluster).on_session_started(&image, NodeId(id), ago(seconds));
             state(cluster).cold_start = ColdStart::new(count_active_workers(cluster.image()), now);
             given(cluster, &[Silent(id, 0)]);
         }

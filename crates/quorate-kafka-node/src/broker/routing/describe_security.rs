@@ -148,6 +148,14 @@ pub(super) fn describe_scram_credentials(
     DescribeUserScramCredentialsResponse { results: results.collect(), ..Default::default() }
 }
 
+/// The memory for renewers in one response, after which long lists of renewers are left out. Any
+/// user can store thousands of renewers in each of many tokens, and name other users among them. A
+/// refusal would then keep those users from listing their own tokens.
+const MAX_DESCRIBED_RENEWER_BYTES: usize = 32 << 20;
+
+/// A list of renewers that takes at most this much memory is always described.
+const MAX_SHORT_RENEWER_BYTES: usize = 1024;
+
 /// The tokens of the named principals, or all, as far as the client may see them. A token includes
 /// its secret.
 pub(super) fn describe_delegation_tokens(
@@ -182,8 +190,18 @@ pub(super) fn describe_delegation_tokens(
                 ))
     };
 
-    let tokens = request.metadata().delegation_tokens().iter().filter(is_listed);
-    let tokens = tokens.filter_map(|(id, token)| describe_token(key, id, token)).collect();
+    let mut tokens = Vec::new();
+    let mut renewer_bytes = 0;
+    for (id, token) in request.metadata().delegation_tokens().iter().filter(is_listed) {
+        let size = |renewer: &String| size_of::<DescribedDelegationTokenRenewer>() + renewer.len();
+        let own_bytes: usize = token.renewers.iter().map(size).sum();
+        let has_room = renewer_bytes + own_bytes <= MAX_DESCRIBED_RENEWER_BYTES;
+        renewer_bytes += if has_room { own_bytes } else { 0 };
+
+        let is_complete = has_room || own_bytes <= MAX_SHORT_RENEWER_BYTES;
+        let renewers = if is_complete { &token.renewers[..] } else { &[] };
+        tokens.extend(describe_token(key, id, token, renewers));
+    }
     DescribeDelegationTokenResponse { tokens, ..Default::default() }
 }
 
@@ -192,10 +210,11 @@ fn describe_token(
     key: &Secret,
     id: &str,
     token: &DelegationToken,
+    renewers: &[String],
 ) -> Option<DescribedDelegationToken> {
     let owner: Principal = token.owner.parse().ok()?;
     let requester: Principal = token.requester.parse().ok()?;
-    let renewers = token.renewers.iter().filter_map(|renewer| renewer.parse::<Principal>().ok());
+    let renewers = renewers.iter().filter_map(|renewer| renewer.parse::<Principal>().ok());
     let renewers = renewers.map(|renewer| DescribedDelegationTokenRenewer {
         principal_type: renewer.kind,
         principal_name: renewer.name,

@@ -18,7 +18,10 @@ use quorate_types::{ErrorCode, NodeId, Rng};
 use super::fixture::*;
 
 fn controller_with_a_broker() -> SingleController {
-    let mut controller = SingleController::active(None);
+    with_a_broker(SingleController::active(None))
+}
+
+fn with_a_broker(mut controller: SingleController) -> SingleController {
     let conn = controller.connect(PLAINTEXT);
 
     let features = ControllerConfig::default().feature_ranges();
@@ -133,4 +136,30 @@ fn a_request_waits_for_the_lookups_of_its_own_connection_only() {
     controller.input(NodeInput::Resolved { lookup, hosts: ["host".to_owned()].into() });
     controller.run_until_idle();
     assert_eq!(controller.node.applied_end(), start + 4);
+}
+
+#[test]
+fn a_flood_of_heartbeats_does_not_end_the_session_of_another_node() {
+    let mut config = node_config(None);
+    config.engine.max_queued_commands = 1;
+    let mut controller = with_a_broker(SingleController::with_config(config));
+    let [flooder, broker] = [(); 2].map(|()| controller.connect(PLAINTEXT));
+
+    let registration = |controller: &SingleController| {
+        controller.node.stable_metadata().0.broker(NodeId(4)).unwrap().clone()
+    };
+    let broker_epoch = registration(&controller).epoch.0;
+    let heartbeat = BrokerHeartbeatRequest { broker_id: 4, broker_epoch, ..Default::default() };
+
+    // The flood always takes the only place in the queue.
+    for _ in 0..20 {
+        controller.input_request(flooder, 1, BrokerHeartbeatRequest::default());
+        controller.input_request(broker, 1, heartbeat.clone());
+        controller.advance(std::time::Duration::from_secs(1));
+        assert_ne!(
+            receive_error(&mut controller, broker, ApiKey::BrokerHeartbeat),
+            ErrorCode::None
+        );
+    }
+    assert!(!registration(&controller).fenced);
 }

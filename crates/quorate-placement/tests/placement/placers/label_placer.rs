@@ -236,3 +236,30 @@ fn it_conforms_with_100_seeds() {
         suite.seeds(100).check(&LabelPlacer).unwrap();
     }
 }
+
+#[test]
+fn the_counts_for_many_owners_are_those_of_single_checks() {
+    let values = [None, Some("a"), Some("b")];
+    let mut workers = Vec::new();
+    for (id, (zone, rack)) in
+        (0..).zip(values.iter().flat_map(|zone| values.map(|rack| (*zone, rack))))
+    {
+        let worker = UsableBroker::new(id, rack);
+        workers.push(zone.into_iter().fold(worker, |worker, zone| worker.with_label("zone", zone)));
+    }
+
+    let selectors = ["", "zone=a", "zone!=a|c, rack = b | a", "invalid"];
+    for (pool, leaders) in selectors.iter().flat_map(|pool| selectors.map(|other| (*pool, other))) {
+        for spread in ["", "zone", "zone:2,rack,zone"] {
+            let topic = TopicDescription::new("t")
+                .with_config(LabelPlacer::POOL_CONFIG, pool)
+                .with_config(LabelPlacer::SPREAD_CONFIG, spread)
+                .with_config(LabelPlacer::LEADERS_CONFIG, leaders);
+
+            let single =
+                |worker| LabelPlacer.check_rules(&topic, &[worker]).unwrap_or_default().count;
+            let expected = Vec::from_iter(workers.iter().map(single));
+            assert_eq!(LabelPlacer.count_owner_violations(&topic, &workers), expected, "{topic:?}");
+        }
+    }
+}

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use quorate_client::ClientError;
-use quorate_metadata::authorizer::WORKER_RESOURCE_PREFIX;
+use quorate_metadata::authorizer::{BROKER_RESOURCE_PREFIX, WORKER_RESOURCE_PREFIX};
 use quorate_node::bootstrap::ClusterBootstrap;
 use quorate_runtime::{DirectoryError, StartError, empty_cluster_id, read_cluster_id};
 use quorate_storage::vfs::OsVfs;
@@ -82,9 +82,9 @@ fn choose_cluster_id(
         (Some(configured), Err(ObserverError::ClusterId { .. })) => Ok(configured),
         (None, Err(ObserverError::ClusterId { address, error })) => {
             let reason = format!(
-                "{address} does not return the cluster's id ({error}); allow this worker Write on the topic \
-                 {WORKER_RESOURCE_PREFIX}{node}. A broker with ClusterAction needs BrokerSpec::with_cluster_id, or \
-                 Alter on the cluster"
+                "{address} does not return the cluster's id ({error}); allow a worker Write on the topic \
+                 {WORKER_RESOURCE_PREFIX}{node}, and a broker Write on the topic {BROKER_RESOURCE_PREFIX}{node}. \
+                 With ClusterAction alone, a broker needs BrokerSpec::with_cluster_id"
             );
             Err(StartError::Rejected(reason.into()))
         }

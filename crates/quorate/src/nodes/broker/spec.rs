@@ -414,8 +414,9 @@ impl BrokerSpec {
     }
 
     /// Sets how connections to controllers are encrypted and authenticated. If the controllers have
-    /// an authorizer, a worker needs Write on the topic `quorate:worker:ID`. A broker that forwards
-    /// requests needs ClusterAction on the cluster, which equals a super user.
+    /// an authorizer, a data node needs Write on the topic `quorate:broker:ID`. A broker that
+    /// forwards the requests of Kafka's clients needs ClusterAction on the cluster, which equals a
+    /// super user.
     pub fn with_client_security(mut self, security: ClientSecurity) -> BrokerSpec {
         self.client_security = security;
         self

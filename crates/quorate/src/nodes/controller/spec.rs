@@ -48,6 +48,11 @@ impl ListenerSecurity {
         ListenerSecurity { sasl: Some(sasl), ..self }
     }
 
+    /// Whether every client must prove who it is.
+    pub(crate) fn has_authentication(&self) -> bool {
+        self.sasl.is_some() || self.tls.as_ref().is_some_and(ServerTls::requires_client_certificate)
+    }
+
     /// Kafka's name for this kind of security.
     pub fn security_protocol(&self) -> SecurityProtocol {
         match (&self.tls, &self.sasl) {

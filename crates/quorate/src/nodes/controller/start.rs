@@ -110,6 +110,9 @@ impl ControllerSpec {
 
         let sockets = self.open_listeners()?;
         self.warn_of_other_voter_port(&sockets);
+        for warning in self.open_access_warnings(&sockets) {
+            tracing::warn!("{warning}");
+        }
         self.start_on_sockets(sockets, tokio, clock)
     }
 
@@ -196,6 +199,38 @@ impl ControllerSpec {
                 listed.port
             );
         }
+    }
+
+    /// The warnings about settings that admit everybody, which their author may not know.
+    fn open_access_warnings(&self, sockets: &Sockets) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if let Some(topic) = self.config.plugins.manager_acl_topic()
+            && !self.config.has_authorizer()
+        {
+            warnings.push(format!(
+                "the ACLs of the topic {topic} do not protect the manager, because this controller \
+                 has no authorizer; every client may call the manager until you set \
+                 ControllerConfig::authorizer"
+            ));
+        }
+
+        let mut open = Vec::new();
+        for (spec, bound) in self.listeners.iter().zip(&sockets.listeners) {
+            if let Ok(address) = bound.socket.local_addr()
+                && !address.ip().to_canonical().is_loopback()
+                && !spec.security.has_authentication()
+            {
+                open.push(format!("{} at {address}", spec.endpoint.name));
+            }
+        }
+        if !open.is_empty() {
+            warnings.push(format!(
+                "this controller accepts clients without authentication on {}; use an authorizer \
+                 with SASL or client certificates, or let only trusted machines reach the port",
+                open.join(" and ")
+            ));
+        }
+        warnings
     }
 
     /// Binds the listeners that have no socket, and fills in the ports that the system has chosen.
@@ -504,4 +539,46 @@ fn all_api_versions() -> ApiVersionsResponse {
         })
     });
     ApiVersionsResponse { api_keys: apis.collect(), ..Default::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_controller::Plugins;
+    use quorate_metadata::authorizer::AuthorizerConfig;
+    use quorate_sasl::{Mechanism, MechanismConfig, SaslConfig};
+
+    use super::*;
+    use crate::ListenerSecurity;
+
+    fn warnings(host: &str, change: impl FnOnce(&mut ControllerSpec)) -> Vec<String> {
+        let mut spec = ControllerSpec::new(NodeId(1), "unused", "127.0.0.1:1").unwrap();
+        spec.sockets = vec![std::net::TcpListener::bind((host, 0)).unwrap()];
+        change(&mut spec);
+
+        let sockets = spec.open_listeners().unwrap();
+        spec.open_access_warnings(&sockets)
+    }
+
+    #[test]
+    fn only_a_listener_beyond_loopback_without_authentication_is_reported() {
+        assert_eq!(warnings("127.0.0.1", |_| {}), [""; 0]);
+
+        let [warning] = &warnings("0.0.0.0", |_| {})[..] else { panic!("not one warning") };
+        assert!(warning.contains("without authentication on CONTROLLER at 0.0.0.0:"), "{warning}");
+
+        let sasl = SaslConfig::new([(Mechanism::Plain, MechanismConfig::default())]);
+        let security = ListenerSecurity::default().with_sasl(sasl);
+        assert_eq!(warnings("0.0.0.0", |spec| spec.listeners[0].security = security), [""; 0]);
+    }
+
+    #[test]
+    fn the_acl_topic_of_a_manager_is_reported_without_an_authorizer() {
+        for (authorizer, count) in [(None, 1), (Some(AuthorizerConfig::default()), 0)] {
+            let found = warnings("127.0.0.1", |spec| {
+                spec.config.plugins = Plugins::default().with_manager_acl_topic("quorate:manager");
+                spec.config.authorizer = authorizer;
+            });
+            assert_eq!(found.len(), count, "{found:?}");
+        }
+    }
 }
