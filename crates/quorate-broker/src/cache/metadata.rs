@@ -81,12 +81,13 @@ impl MetadataCache {
         result
     }
 
-    /// A random unfenced broker.
+    /// A random unfenced broker. Clients send their administrative requests to it, so a node
+    /// without a Kafka listener, such as a worker, is never chosen.
     pub(super) fn random_unfenced_broker(&self, rng: &mut Rng) -> Option<NodeId> {
         let unfenced: Vec<NodeId> = self
             .image()
             .brokers()
-            .filter(|broker| !broker.fenced)
+            .filter(|broker| !broker.fenced && !broker.endpoints.is_empty())
             .map(|broker| broker.id)
             .collect();
         unfenced.get(rng.index(unfenced.len())).copied()

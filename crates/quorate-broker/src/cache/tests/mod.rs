@@ -171,8 +171,10 @@ fn all_unfenced_brokers_are_returned_even_if_they_are_shutting_down() {
 }
 
 #[test]
-fn any_unfenced_broker_is_returned_as_the_controller() {
-    let cache = cache_from_log(&log_with_three_brokers());
+fn any_unfenced_broker_with_a_listener_is_returned_as_the_controller() {
+    let mut log = log_with_three_brokers();
+    log.add_broker_with(4, |worker| worker.end_points.clear()).unfence_broker(4);
+    let cache = cache_from_log(&log);
     let mut rng = Rng::new(5);
     let client = ClientContext::unrestricted(PLAINTEXT, 13);
     let named: std::collections::BTreeSet<i32> = (0..50)
