@@ -489,10 +489,11 @@ impl BrokerHeartbeatManager {
         };
 
         // Brokers that shut down themselves are not awaited, or two of them could wait for each
-        // other.
+        // other. Nor are workers: they fetch no partitions, and any of them could otherwise hold up
+        // the restarts of all brokers.
         image
             .brokers()
-            .filter(|broker| !broker.fenced)
+            .filter(|broker| !broker.fenced && broker.worker.is_none())
             .filter_map(|broker| self.brokers.get(&broker.id))
             .filter(|other| other.controlled_shutdown_offset.is_none())
             .all(|other| other.applied_offset >= Some(offset))

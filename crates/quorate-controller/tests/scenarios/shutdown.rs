@@ -6,6 +6,7 @@ use quorate_protocol::records::MetadataRecord;
 use quorate_types::{DirectoryId, ErrorCode, NodeId};
 
 use crate::cluster::{TestController, broker_directory, fixed_uuid};
+use crate::shards::Shards;
 
 #[test]
 fn a_leader_may_stop_when_the_others_have_applied_the_leader_changes() {
@@ -210,4 +211,18 @@ fn a_failed_directory_leads_again_only_after_a_new_registration() {
     cluster.advance_time(10_000);
     cluster.start_brokers(1);
     assert_eq!(cluster.partition("t", 0).leader, Some(NodeId(1)));
+}
+
+#[test]
+fn a_worker_that_lags_does_not_hold_up_a_broker() {
+    let mut shards = Shards::new(1, 1);
+    let registration = shards.registration(2);
+    let cluster = &mut shards.0;
+    cluster.send_registration(&registration);
+    cluster.unfence_broker(2);
+    cluster.create_assigned_topic("replicated", &[&[2]]);
+
+    // The worker reports no progress after the first request.
+    assert!(!cluster.shut_down_broker(2));
+    assert!(cluster.shut_down_broker(2));
 }
