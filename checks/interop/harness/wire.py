@@ -109,7 +109,7 @@ class Connection:
             return "closed"
 
     def _exactly(self, count):
-        data = b""
+        data = bytearray()
         while len(data) < count:
             try:
                 more = self.socket.recv(min(count - len(data), 1 << 16))
@@ -120,4 +120,4 @@ class Connection:
             if not more:
                 return None
             data += more
-        return data
+        return bytes(data)

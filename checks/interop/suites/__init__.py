@@ -27,6 +27,7 @@ from .site_files import SiteFilesSuite
 from .static import StaticSuite
 from .status_page import StatusPageSuite
 from .takeover import TakeoverSuite
+from .tenant_limits import TenantLimitsSuite
 from .tools import ToolsSuite
 from .torture import TortureSuite
 from .upgrades import UpgradesSuite
@@ -37,5 +38,5 @@ SUITES = [
     ToolsSuite, OperatorsSuite, CrashesSuite, CrashedBrokersSuite, StaticSuite, SecuritySuite, ContainersSuite,
     RecordsSuite, RebalanceSuite, MonitoringSuite, StatusPageSuite, VerdictsSuite, FilesSuite, TortureSuite,
     AttackSuite, BatchesSuite, LinearizabilitySuite, UpgradesSuite, SiteFilesSuite, KubernetesSuite,
-    KubernetesTenantsSuite, TakeoverSuite, LostDisksSuite, DrainsSuite,
+    KubernetesTenantsSuite, TakeoverSuite, LostDisksSuite, DrainsSuite, TenantLimitsSuite,
 ]  # fmt: skip
