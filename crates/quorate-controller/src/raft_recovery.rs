@@ -8,12 +8,14 @@ use quorate_engine::{AppliedState, StateSnapshot};
 use quorate_metadata::__private::ImageRecovery;
 use quorate_metadata::balancing::REPLACE_AFTER_CONFIG;
 use quorate_metadata::{MetadataImage, MetadataStateMachine, decode_snapshot, encode_snapshot};
-use quorate_protocol::records::VersionedRecord;
+use quorate_protocol::records::{PartitionChangeRecord, VersionedRecord};
 use quorate_raft::{
     CommittedData, Config, RaftPayload, RaftStorage, RaftStorageError, StorageIdentity, StoredRaft,
     SurvivingLog, Survivors, SurvivorsError,
 };
 use quorate_types::{NodeId, Offset, RecoveryPoint, Rng, WallTime};
+
+use crate::records::fence_broker_record;
 
 type Cause = Box<dyn Error + Send + Sync>;
 
@@ -42,7 +44,7 @@ pub enum RecoveryError {
     /// The newest source has no usable metadata, and nothing was written.
     #[error(
         "the metadata of {identity} cannot be recovered: {error}. Use the version of your program \
-         that has written it, or leave out this source"
+         that has written it. If you leave out this source, the changes that only it has are lost"
     )]
     Metadata {
         /// The newest source.
@@ -69,6 +71,10 @@ pub enum RecoveryError {
 /// Offsets, epochs and producer ids continue far beyond those of the source. Shards lose their
 /// owners, and the repair of replicas is switched off if the source had it on. A broker does not
 /// delete a replica that the recovered metadata lacks, but removes it as `Unknown`.
+///
+/// With eligible leader replicas (ELR), each ISR becomes the ELR of its partition, so the first of
+/// its brokers that returns from a clean shutdown leads. Without that feature, a partition can end
+/// up waiting for a lost broker, until an operator elects another replica.
 ///
 /// **The changes that only the lost nodes had are gone.** If a replica left an ISR in such a
 /// change, it can be elected again, which loses the data that was acknowledged without it.
@@ -135,8 +141,42 @@ fn recovered_snapshot(
     point: &RecoveryPoint,
     now: WallTime,
 ) -> Result<Vec<u8>, Cause> {
-    let state = &ImageRecovery::begin(source, point)?.finish()?;
+    let mut recovery = ImageRecovery::begin(source, point)?;
+    if source.features().is_elr_enabled() {
+        fence_all_brokers(source, &mut recovery)?;
+    }
+
+    let state = &recovery.finish()?;
     Ok(encode_snapshot(&StateSnapshot { state, end: point.start, last_append_time: now })?)
+}
+
+/// Records that all brokers have stopped at the same moment, so that each ISR becomes the ELR.
+///
+/// Otherwise the controller would remove the stopped brokers from the ISRs one by one, as if the
+/// remaining ones still committed records. Only the last would stay eligible, which may be the
+/// broker that is lost.
+fn fence_all_brokers(source: &MetadataImage, recovery: &mut ImageRecovery) -> Result<(), Cause> {
+    for broker in source.brokers().filter(|broker| !broker.fenced && broker.worker.is_none()) {
+        recovery.apply(fence_broker_record(broker.id, broker.epoch).data)?;
+    }
+
+    let to_wire = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
+    for topic in source.topics().iter().filter(|topic| !topic.is_single_owner()) {
+        for (index, partition) in topic.partitions().filter(|(_, known)| !known.isr.is_empty()) {
+            let mut eligible = [to_wire(&partition.isr), to_wire(&partition.elr)].concat();
+            eligible.sort_unstable();
+            recovery.apply(PartitionChangeRecord {
+                topic_id: topic.id().0,
+                partition_id: index,
+                leader: NodeId::to_wire(None),
+                isr: Some(Vec::new()),
+                eligible_leader_replicas: Some(eligible),
+                last_known_elr: partition.leader.map(|leader| vec![leader.0]),
+                ..Default::default()
+            })?;
+        }
+    }
+    Ok(())
 }
 
 impl fmt::Display for RecoveryReport {
@@ -156,7 +196,7 @@ impl fmt::Display for RecoveryReport {
             write!(
                 f,
                 "\nThe repair of replicas is switched off, because the recovered ISRs may be stale. \
-                 When all brokers are back, set {REPLACE_AFTER_CONFIG} to {} again.",
+                 When all brokers that still exist are back, set {REPLACE_AFTER_CONFIG} to {} again.",
                 delay.as_millis()
             )?;
         }

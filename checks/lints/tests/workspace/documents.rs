@@ -410,6 +410,7 @@ fn the_guides_to_controllers_and_drivers_quote_their_example() {
     let mut files = tree::rust_files(&tree::root().join("examples/composed"));
     files.push("examples/tests/examples/composed.rs".into());
     assert_quotes("docs/controller.md", &files);
+    files.push("examples/raft_processes/src/failover/broker.rs".into());
     assert_quotes("docs/driver.md", &files);
 
     let example = tree::read(&tree::root().join("examples/composed/search.rs"));

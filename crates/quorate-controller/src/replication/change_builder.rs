@@ -7,9 +7,9 @@
 //!    it adds, all its targets must be in sync.
 //! 2. With ELR on, members that leave an ISR below the minimum size join the ELR.
 //! 3. A leader is elected. A leader from the ELR becomes the only member of the ISR, which may
-//!    complete a reassignment. An uncleanly elected leader also becomes the only member, and must
-//!    recover before a reassignment can complete. If there was no leader before, unavailable
-//!    members leave the ISR.
+//!    complete a reassignment, and clears the ELR if the minimum size is 1. An uncleanly elected
+//!    leader also becomes the only member, and must recover before a reassignment can complete. If
+//!    there was no leader before, unavailable members leave the ISR.
 //! 4. If a replica is removed, the leader epoch increases, which fences that replica.
 //! 5. ELR and ISR are written if they differ. Without ELR an ISR never becomes empty.
 //! 6. Before metadata.version 12 a smaller ISR increases the leader epoch.
@@ -290,6 +290,11 @@ impl<'a> PartitionChangeBuilder<'a> {
         } else if self.target_elr.contains(&leader) {
             self.target_isr = NodeList::from_slice(&[leader]);
             self.target_elr.retain(|node| *node != leader);
+
+            // This leader commits records alone, and the other members would not receive them.
+            if self.target_isr.len() >= rules.min_isr {
+                self.target_elr.clear();
+            }
         } else if self.partition.leader.is_none() {
             // Replicas that are unavailable now cannot follow the new leader.
             self.target_isr.retain(|node| acceptable(*node));

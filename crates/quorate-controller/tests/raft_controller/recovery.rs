@@ -1,6 +1,6 @@
 //! What `recover_cluster` refuses and reports, and how it protects the data of brokers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
@@ -11,7 +11,9 @@ use quorate_broker::replicas::{
 use quorate_broker::{Broker, BrokerInput, BrokerOutput};
 use quorate_controller::{RecoveryError, recover_cluster};
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
-use quorate_metadata::{Delta, Loader, MetadataImage, PartitionId, decode_snapshot};
+use quorate_metadata::{
+    Delta, LeaderRecovery, Loader, MetadataImage, Partition, PartitionId, decode_snapshot,
+};
 use quorate_protocol::extensions::{Extension, ShardReports, WorkerRegistration};
 use quorate_protocol::messages::alter_partition::{
     BrokerState, RequestPartitionData, RequestTopicData,
@@ -115,6 +117,102 @@ fn a_recovery_forgets_the_deaths_of_brokers() {
     cluster.recover(&mut [disk(&cluster, active)]).unwrap();
     start(&mut cluster);
     assert!(!image(&cluster).is_dead(NodeId(11)));
+}
+
+/// Three brokers with one partition, of which all are in sync when the cluster is recovered.
+/// Returns the new active controller.
+fn recover_with_three_replicas(cluster: &mut Cluster, min_isr: usize) -> NodeId {
+    let active = start(cluster);
+    (11..=13).for_each(|id| add_broker(cluster, active, id));
+    let name = "min.insync.replicas".into();
+    let topic = CreatableTopic {
+        name: "topic".into(),
+        num_partitions: 1,
+        replication_factor: 3,
+        configs: vec![CreatableTopicConfig {
+            name,
+            value: Some(min_isr.to_string()),
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
+    assert_eq!(error_codes(call(cluster, active, request)), []);
+
+    cluster.recover(&mut [disk(cluster, active)]).unwrap();
+    start(cluster)
+}
+
+fn only_partition(cluster: &Cluster) -> Partition {
+    image(cluster).topics().by_name("topic").unwrap().partition(0).unwrap()
+}
+
+/// Starts a new process of a broker with its old disk.
+fn restart_broker(cluster: &mut Cluster, active: NodeId, id: i32, has_stopped_cleanly: bool) {
+    let old = image(cluster).broker(NodeId(id)).unwrap().clone();
+    let mut request = registration(cluster, id);
+    request.incarnation_id = cluster.rng.uuid();
+    request.log_dirs = old.directories.iter().map(|directory| directory.0).collect();
+    request.previous_broker_epoch = if has_stopped_cleanly { old.epoch.0 } else { -1 };
+
+    // The session of the old process may have to end first.
+    while !error_codes(call(cluster, active, request.clone())).is_empty() {
+        run_for(cluster, 1).unwrap();
+    }
+    let request = heartbeat(cluster, active, id);
+    assert_eq!(error_codes(call(cluster, active, request)), []);
+}
+
+#[test]
+fn a_broker_that_has_stopped_cleanly_leads_whichever_other_broker_is_lost_or_has_crashed() {
+    for min_isr in 1..=3 {
+        for (clean, other) in [(11, 13), (12, 13), (13, 11), (12, 11)] {
+            for has_crashed in [false, true] {
+                let mut cluster = Cluster::format(1);
+                let active = recover_with_three_replicas(&mut cluster, min_isr);
+                let case = format!("minimum ISR {min_isr}, broker {other} crashed: {has_crashed}");
+
+                run_for(&mut cluster, 20).unwrap();
+                if has_crashed {
+                    restart_broker(&mut cluster, active, other, false);
+                    assert_eq!(only_partition(&cluster).leader, None, "{case}");
+                }
+                restart_broker(&mut cluster, active, clean, true);
+
+                let partition = only_partition(&cluster);
+                assert_eq!(partition.leader, Some(NodeId(clean)), "{case}");
+                assert_eq!(partition.leader_recovery, LeaderRecovery::Recovered, "{case}");
+            }
+        }
+    }
+}
+
+#[test]
+fn no_broker_leads_without_the_entries_that_the_first_one_to_return_has_committed() {
+    for min_isr in 1..=2 {
+        let mut cluster = Cluster::format(1);
+        let active = recover_with_three_replicas(&mut cluster, min_isr);
+        let mut committed = vec!["before the recovery"];
+        let mut logs = BTreeMap::from([11, 12, 13].map(|id| (NodeId(id), committed.clone())));
+
+        // The leader appends an entry, which is committed if the ISR is large enough. Then it dies.
+        restart_broker(&mut cluster, active, 11, true);
+        let partition = only_partition(&cluster);
+        assert_eq!(partition.isr[..], [NodeId(11)]);
+        logs.get_mut(&NodeId(11)).unwrap().push("after the recovery");
+        if partition.isr.len() >= min_isr {
+            committed = logs[&NodeId(11)].clone();
+        }
+        run_for(&mut cluster, 20).unwrap();
+
+        for id in [12, 11] {
+            restart_broker(&mut cluster, active, id, true);
+            match only_partition(&cluster).leader {
+                Some(leader) => assert!(logs[&leader].starts_with(&committed), "{leader} leads"),
+                None => assert!(!logs[&NodeId(id)].starts_with(&committed), "{id} does not lead"),
+            }
+        }
+    }
 }
 
 #[test]
