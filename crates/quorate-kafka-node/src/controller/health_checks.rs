@@ -41,8 +41,8 @@ use crate::health::{
     HealthReport, HealthRequest, MAX_EXAMPLES, MIN_INSYNC_REPLICAS, MetadataReport, Outage,
     PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes, balancer_problems,
     broker_problems, certificate_problems, default_min_isr, format_count, lookup_problem,
-    quorum_problems, slow_controller_problems, split_brain_problem, storage_problems,
-    unknown_voters_problem, version_notes, wrong_address_problem,
+    quorum_problems, refused_brokers_problem, slow_controller_problems, split_brain_problem,
+    storage_problems, unknown_voters_problem, version_notes, wrong_address_problem,
 };
 
 /// About 0.3 ms of work, or 3 ms if each partition is a topic with its own configuration.
@@ -431,6 +431,8 @@ impl CheckedNode<'_> {
         own_problems.extend(lookup_problem(node, &self.replica.quorum.lookup_problems()));
         let wrong_addresses = self.replica.quorum.raft().wrong_addresses();
         own_problems.extend(wrong_addresses.iter().map(wrong_address_problem));
+        let refused = self.replica.quorum.refused_brokers(now.mono);
+        own_problems.extend(refused_brokers_problem(&self.published.image, refused));
 
         // A new controller of a dynamic quorum learns the voters from its first records.
         if self.replica.quorum.lacks_voters() && quorum.readiness != Readiness::CatchingUp {

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_metadata::MetadataImage;
 use quorate_node::io::Address;
 use quorate_node::metrics::{Readiness, StorageMetrics};
 use quorate_raft::WrongAddress;
-use quorate_types::{NodeId, Uuid};
+use quorate_types::{NodeId, ReplicaKey, Uuid};
 
 use super::{HealthReport, Problem, ProblemKind, VoterAddress};
 
@@ -47,6 +48,33 @@ pub(crate) fn wrong_address_problem(wrong: &WrongAddress) -> Problem {
         detail: Some(wrong.to_string()),
         ..Problem::new(ProblemKind::WrongAddress, Some(wrong.voter), summary)
     }
+}
+
+/// The problem of a recovered leader that refuses the fetches of these brokers, if there are any.
+/// Their heartbeats are accepted, so nothing else shows that they act on outdated metadata.
+pub(crate) fn refused_brokers_problem<'a>(
+    image: &MetadataImage,
+    refused: impl Iterator<Item = (ReplicaKey, &'a str)>,
+) -> Option<Problem> {
+    let mut refused = refused.peekable();
+    let (_, first_reason) = *refused.peek()?;
+
+    let name = |(key, _): (ReplicaKey, &str)| match key.directory {
+        None => format!("broker {}", key.id),
+        Some(directory) => {
+            match image.brokers().find(|known| known.directories.contains(&directory)) {
+                Some(broker) => format!("broker {}", broker.id),
+                None => format!("the broker with the directory id {directory}"),
+            }
+        }
+    };
+    let names = refused.map(name).collect::<Vec<_>>().join(", ");
+
+    let summary = format!("The recovered quorum gives no metadata to {names}");
+    Some(Problem {
+        detail: Some(format!("{first_reason}; see docs/recovery.md#a-broker-has-a-newer-log")),
+        ..Problem::new(ProblemKind::RefusedBroker, None, summary)
+    })
 }
 
 /// The problem of a leader that knows leaders of other quorums, if there are any.

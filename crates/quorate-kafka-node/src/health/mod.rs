@@ -39,7 +39,7 @@ use quorate_types::{NodeId, WallTime};
 pub use self::balancer::{balancer_notes, balancer_problems};
 pub use self::controllers::{add_controller_problems, storage_problems};
 pub(crate) use self::controllers::{
-    split_brain_problem, unknown_voters_problem, wrong_address_problem,
+    refused_brokers_problem, split_brain_problem, unknown_voters_problem, wrong_address_problem,
 };
 pub(crate) use self::partitions::{MIN_INSYNC_REPLICAS, Outage, PartitionScan};
 pub use self::partitions::{PartitionExample, PartitionHealth, PartitionList, default_min_isr};

@@ -67,6 +67,8 @@ problem_kinds! {
     LaggingController = "laggingController",
     /// A broker or a worker is fenced.
     FencedBroker = "fencedBroker",
+    /// A recovered quorum gives no metadata to a broker, for example because its log is newer.
+    RefusedBroker = "refusedBroker",
     /// A broker is in controlled shutdown.
     StoppingBroker = "stoppingBroker",
     /// Partitions have no leader.
@@ -117,6 +119,7 @@ impl ProblemKind {
                 | SplitBrain
                 | SeveralClusters
                 | FailedStorage
+                | RefusedBroker
                 | OfflinePartitions
                 | PartitionsBelowMinIsr
                 | UnownedShards

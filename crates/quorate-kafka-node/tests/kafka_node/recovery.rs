@@ -24,6 +24,7 @@ use quorate_storage::{MetaProperties, MetadataLog, Retention, StorageError};
 use quorate_types::{DirectoryId, Epoch, ErrorCode, NodeId, OffsetAndEpoch, Uuid, WallTime};
 
 use crate::fixtures::*;
+use crate::health::quorum_health;
 
 const CONTROLLERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const BROKERS: [NodeId; 2] = [NodeId(11), NodeId(12)];
@@ -169,6 +170,28 @@ fn a_broker_with_a_newer_log_keeps_it_and_is_reported_once_a_minute() {
     cluster.start(broker(2));
     cluster.run_for(Duration::from_secs(15));
     assert_eq!((log_end(&cluster, broker(2)), cluster.failure(broker(2))), (end, None));
+}
+
+#[test]
+fn health_names_a_broker_with_a_newer_log_until_it_is_served_or_stopped() {
+    let problems = |cluster: &mut TestCluster| {
+        cluster.run_for(Duration::from_secs(15));
+        let problems = quorum_health(cluster, &[controller(1)]);
+        problems.iter().map(ToString::to_string).collect::<String>()
+    };
+
+    let mut cluster = cluster_with_newer_broker();
+    let text = problems(&mut cluster);
+    assert!(text.contains("no metadata to broker 12:") && text.contains("recovery.md#"), "{text}");
+
+    cluster.kill(broker(2));
+    assert_eq!(problems(&mut cluster), "");
+    cluster.start(broker(2));
+    assert_eq!(problems(&mut cluster), text);
+
+    kill_controllers(&mut cluster);
+    recover_from(&mut cluster, &[controller(1), broker(1), broker(2)]);
+    assert_eq!(problems(&mut cluster), "");
 }
 
 #[test]

@@ -59,7 +59,7 @@ use quorate_raft::{
 use quorate_sasl::{Credentials, Nonces};
 use quorate_types::{
     Endpoint, Epoch, EpochHistory, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch,
-    RecoveryPoint, Rng,
+    RecoveryPoint, ReplicaKey, Rng,
 };
 
 use self::conversions::{to_encoded_batch, window_from_wire};
@@ -487,6 +487,12 @@ impl Quorum {
     /// The recoveries of this log, the oldest first.
     pub fn recoveries(&self) -> &[RecoveryPoint] {
         self.local.epoch_history.recoveries()
+    }
+
+    /// The brokers whose fetches this leader refuses after a recovery, each with the reason and the
+    /// remedy. A broker that fetches without an id has the id -1 and a directory.
+    pub fn refused_brokers(&self, now: MonoTime) -> impl Iterator<Item = (ReplicaKey, &str)> {
+        self.recovery_checks.refused_brokers(now)
     }
 
     /// The current process of a replica has registered with the committed record at that offset.

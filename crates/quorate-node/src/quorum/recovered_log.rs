@@ -48,7 +48,7 @@ use quorate_raft::rpc::{self, PeerResponse};
 use quorate_raft::{OutboundId, RaftInput, Role, RpcError};
 use quorate_types::{
     DirectoryId, Epoch, ErrorCode, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch,
-    RecoveryPoint,
+    RecoveryPoint, ReplicaKey,
 };
 
 use super::QuorumEvent;
@@ -68,6 +68,9 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The number of nodes that are warned about in that time. Their ids come from the network.
 const MAX_WARNED_NODES: usize = 100;
 
+/// A refused broker retries within a second, so after this time it has stopped.
+const REFUSAL_RETENTION: Duration = Duration::from_secs(10);
+
 type PeerResult = Result<PeerResponse<Bytes>, RpcError>;
 
 /// The state of the checks in this module.
@@ -79,6 +82,8 @@ pub(super) struct RecoveryChecks {
     unconfirmed: BTreeMap<OutboundId, (OutboundId, PeerResult)>,
     /// The offsets at which the current processes of replicas have registered.
     registrations: BTreeMap<NodeId, Offset>,
+    /// The brokers whose last fetch was refused, each with the time of that fetch and the warning.
+    refused_brokers: BTreeMap<ReplicaKey, (MonoTime, String)>,
 }
 
 /// What a response shows about the log of its sender.
@@ -133,6 +138,23 @@ impl RecoveryChecks {
     pub(super) fn set_registration_offset(&mut self, replica: NodeId, offset: Offset) {
         self.registrations.insert(replica, offset);
     }
+
+    pub(super) fn refused_brokers(
+        &self,
+        now: MonoTime,
+    ) -> impl Iterator<Item = (ReplicaKey, &str)> {
+        let all = self.refused_brokers.iter();
+        all.filter(move |(_, (at, _))| now.since(*at) < REFUSAL_RETENTION)
+            .map(|(broker, (_, warning))| (*broker, warning.as_str()))
+    }
+
+    fn record_refusal(&mut self, now: MonoTime, broker: ReplicaKey, warning: &str) {
+        let refused = &mut self.refused_brokers;
+        refused.retain(|other, (at, _)| *other != broker && now.since(*at) < REFUSAL_RETENTION);
+        if refused.len() < MAX_WARNED_NODES {
+            refused.insert(broker, (now, warning.to_owned()));
+        }
+    }
 }
 
 /// The checks, together with the parts of the quorum that they use.
@@ -161,6 +183,7 @@ impl RecoveryChecker<'_> {
         match request {
             rpc::Request::Fetch(fetch) => {
                 let id = fetch.replica?.id;
+                self.checks.refused_brokers.remove(&ReplicaKey::new(id, None));
                 let warning = self.reason_to_refuse_fetch(now, id, fetch)?;
                 self.warn_about(now, id, warning);
                 refusal!(FetchResponse)
@@ -205,6 +228,9 @@ impl RecoveryChecker<'_> {
         let (rpc::Request::Fetch(fetch), Some(directory)) = (request, directory) else {
             return None;
         };
+        let key = ReplicaKey::new(NodeId(-1), Some(directory));
+        self.checks.refused_brokers.remove(&key);
+
         let end = OffsetAndEpoch { offset: fetch.offset, epoch: fetch.last_epoch };
         let point = self.first_recovery_after(end)?;
 
@@ -218,13 +244,14 @@ impl RecoveryChecker<'_> {
 
         let broker = format!("the broker with the directory id {directory}");
         let warning = refused_broker_warning(now, &broker, &newer_log_reason(point), end, point);
-        self.warn_about(now, NodeId(-1), warning);
+        self.checks.record_refusal(now.mono, key, &warning);
+        self.warn_about(now, key.id, warning);
         Some(FetchResponse { error_code: REFUSAL, ..Default::default() }.into())
     }
 
     /// The warning about a fetch that is refused; see the table of the [module](self).
     fn reason_to_refuse_fetch(
-        &self,
+        &mut self,
         now: Now,
         id: NodeId,
         fetch: &rpc::FetchRequest,
@@ -258,7 +285,10 @@ impl RecoveryChecker<'_> {
         } else {
             return None;
         };
-        Some(refused_broker_warning(now, &format!("broker {id}"), &reason, end, point))
+
+        let warning = refused_broker_warning(now, &format!("broker {id}"), &reason, end, point);
+        self.checks.record_refusal(now.mono, ReplicaKey::new(id, None), &warning);
+        Some(warning)
     }
 
     /// The recovery that a log with that end would have to follow first.
@@ -444,7 +474,7 @@ fn refused_broker_warning(
     end: OffsetAndEpoch,
     point: &RecoveryPoint,
 ) -> String {
-    let give_up = "stop that broker, delete its __cluster_metadata-0, and start it";
+    let give_up = "stop that broker, move its __cluster_metadata-0 away, and start it";
     let advice = if point.lacks_records_of(end) && is_replaceable(point.start.epoch, now.wall) {
         format!(
             "stop the controllers, and recover again with that broker's directory as a source, \
