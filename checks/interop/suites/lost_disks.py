@@ -260,6 +260,43 @@ class LostDisksSuite:
         self.quorate(0, f"{elect} --accept-loss", f"broker {COMPLETE} wins", self.secure_address)
         return self.check_logs("diverged", RECORDS)
 
+    @step("a copy of a compacted log wins over an empty disk and over outdated files", needs=["start"])
+    def compacted(self):
+        self.skip_with_kafkas_controller()
+        for topic, has_old_files in (("compacted", False), ("restored", True)):
+            old_files = self.copy_compacted_log(topic)
+            self.replace_disk(topic)
+            if has_old_files:
+                disk = next(path for path in self.brokers[LEADER].log_dirs if not any(path.glob("*-offset-checkpoint")))
+                shutil.copytree(old_files, disk / f"{topic}-0")
+            self.start_brokers(*REPLICAS)
+            self.wait_for_advice()
+
+            self.quorate(0, "topics elect --execute", f"broker {COMPLETE} wins, and has all that the others have")
+            self.check_logs(topic, 2 * RECORDS + 1)
+        return "the copy wins without an option"
+
+    @step("a partition whose brokers are all unregistered comes back empty", needs=["start"])
+    def emptied(self):
+        self.skip_with_kafkas_controller()
+        self.admin.create("emptied", [BEHIND], 1)
+        self.produce("emptied", RECORDS)
+
+        # The first time, the broker returns in time.
+        for is_emptied in (False, True):
+            self.brokers[BEHIND].server.terminate(60)
+            self.quorate(0, f"brokers unregister {BEHIND}")
+            self.quorate(1, "topics elect --execute", f"start the unregistered broker {BEHIND} again")
+            if is_emptied:
+                self.quorate(0, f"topics elect emptied --partition 0 --empty-on {LEADER},{COMPLETE} --execute")
+                self.admin.wait_for("emptied", lambda state: state.replicas == [LEADER, COMPLETE], "new replicas")
+
+            self.start_brokers(BEHIND)
+            expected = 0 if is_emptied else RECORDS
+            wait_until(lambda end=expected: self.admin.high_watermark("emptied") == end, 60, f"{expected} records")
+        self.admin.delete("emptied")
+        return "the broker returns with its records, or the partition without them"
+
     @step(
         "Kafka's controller takes over while the partition waits, and elects without the empty broker", needs=["start"]
     )
@@ -362,6 +399,47 @@ class LostDisksSuite:
         for n in (LEADER, COMPLETE):
             self.brokers[n].server.resume()
         self.admin.wait_for(topic, lambda state: state.leader == LEADER, "next leader")
+
+    def copy_compacted_log(self, topic):
+        """One follower stops early, and the other copies the log after all its keys were overwritten and
+        compacted. Stops all brokers, and returns a copy of the leader's files from the early time."""
+        self.admin.create(topic, [LEADER, BEHIND], 1)
+        configs = "cleanup.policy=compact segment.ms=1000 min.cleanable.dirty.ratio=0.01".split()
+        self.quorate(0, f"configs --topic {topic} " + " ".join(f"--set {config}" for config in configs))
+
+        def produce(keys):
+            lines = "".join(f"{key}\tvalue\n" for key in keys)
+            options = ["--property", "parse.key=true", "--producer-property", "enable.idempotence=false"]
+            self.tool("kafka-console-producer", "--topic", topic, *options, stdin=lines)
+
+        # Two changes of the leader, so that the early records have an epoch above 0.
+        self.admin.elect(topic, [BEHIND, LEADER])
+        self.admin.elect(topic, [LEADER, BEHIND])
+        produce(range(RECORDS))
+        for n in (BEHIND, LEADER):
+            self.brokers[n].server.terminate(60)
+        old_files = self.context.directory("old-files") / topic
+        shutil.copytree(self.log_dir(topic, LEADER) / f"{topic}-0", old_files)
+
+        # The cleaner leaves the active segment alone, so one more record closes it.
+        self.start_brokers(LEADER)
+        self.admin.wait_for(topic, lambda state: state.leader == LEADER, "leader")
+        produce(range(RECORDS))
+        time.sleep(1.5)
+        produce(["last"])
+        first = self.log_dir(topic, LEADER) / f"{topic}-0" / f"{0:020}.log"
+
+        def is_compacted():
+            return "baseOffset: 0 " not in self.context.kafka.tool("kafka-dump-log", "--files", first)
+
+        wait_until(is_compacted, 90, "compaction")
+
+        order = {"name": topic, "partitions": [{"partitionIndex": 0, "replicas": REPLICAS}]}
+        self.admin.call("AlterPartitionReassignments", 0, {"topics": [order]})
+        self.admin.wait_for(topic, lambda state: COMPLETE in state.isr, "copy")
+        for n in (COMPLETE, LEADER):
+            self.brokers[n].server.terminate(60)
+        return old_files
 
     def recover(self, topic):
         if self.context.kind == "jvm":

@@ -399,6 +399,78 @@ fn a_drain_names_a_moving_partition_without_a_leader_and_leaves_it_alone() {
     assert_eq!(cluster.replicas("t"), before);
 }
 
+/// The topic `t` has one partition on broker 3 and one on broker 2. Broker 3 has crashed, and is
+/// unregistered.
+fn start_with_unregistered_partition() -> (EmbeddedBrokers, usize) {
+    let mut cluster = EmbeddedBrokers::start(Plugins::default(), &[2, 3]);
+    cluster.succeed("topics create t -p 2 -r 1");
+    let lost = cluster.replicas("t").iter().position(|replicas| replicas[0] == NodeId(3)).unwrap();
+
+    cluster.crash_broker(3);
+    assert!(wait_until(|| cluster.image().topics().leaderless_count() == 1));
+    let (code, text) = cluster.run(&format!("topics elect t --partition {lost} --empty-on 2"));
+    assert!(code == 1 && text.contains("the registered broker 3, which may have"), "{text}");
+
+    cluster.succeed("brokers unregister 3");
+    (cluster, lost)
+}
+
+#[test]
+fn a_partition_without_registered_brokers_returns_with_one_of_them() {
+    let (mut cluster, _) = start_with_unregistered_partition();
+    let results =
+        [cluster.run("topics elect --execute"), cluster.rebalance("--remove-brokers 3 --execute")];
+    for (code, text) in results {
+        let start = text.find("unregistered broker").expect(&text);
+        assert!(code == 1 && text[start..].contains("comes back empty"), "{text}");
+        assert!(!text.contains("delete the topic"), "{text}");
+    }
+
+    cluster.start_broker(3);
+    assert!(wait_until(|| cluster.image().topics().leaderless_count() == 0));
+}
+
+#[test]
+fn one_option_brings_a_partition_back_empty_and_leaves_the_other_alone() {
+    let (cluster, lost) = start_with_unregistered_partition();
+    let other = || cluster.image().topics().by_name("t").unwrap().partition(1 - lost as i32);
+    let before = (cluster.replicas("t"), other());
+
+    let command = format!("topics elect t --partition {lost} --empty-on");
+    for (options, expected) in [
+        ("2", "If it returns later, it deletes its copy"),
+        ("9 --execute", "9 is not an active broker"),
+        ("2,2 --execute", "named twice"),
+    ] {
+        let (code, text) = cluster.run(&format!("{command} {options}"));
+        assert!(code == 1 && text.contains(expected), "{text}");
+        assert_eq!((cluster.replicas("t"), other()), before);
+    }
+
+    for _ in 0..2 {
+        cluster.succeed(&format!("{command} 2 --execute"));
+    }
+    assert!(wait_until(|| cluster.replicas("t") == [[NodeId(2)], [NodeId(2)]]));
+    assert_eq!(other(), before.1);
+}
+
+#[test]
+fn execute_alone_does_not_elect_an_empty_replica_that_was_added_to_an_offline_partition() {
+    let mut cluster = EmbeddedBrokers::start(Plugins::default(), &[3]);
+    cluster.succeed("topics create t -p 1 -r 1");
+    cluster.start_broker(2);
+    cluster.crash_broker(3);
+    assert!(wait_until(|| cluster.image().topics().leaderless_count() == 1));
+    cluster.succeed("brokers unregister 3");
+    cluster.reassign("t", &[2], &[]);
+
+    let (code, text) = cluster.run("topics elect --execute");
+    assert!(code == 1 && text.contains("start the unregistered broker 3"), "{text}");
+    assert_eq!(cluster.image().topics().leaderless_count(), 1);
+
+    cluster.succeed("topics elect t --partition 0 --empty-on 2 --execute");
+}
+
 #[test]
 fn a_continuous_run_waits_for_the_controllers_repair_and_a_drain_overrides_an_outage() {
     let mut cluster = EmbeddedBrokers::start(Plugins::default(), &[2, 3, 4]);

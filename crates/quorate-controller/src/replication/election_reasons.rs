@@ -59,9 +59,10 @@ pub fn explain_missing_leader(
         {
             wait(format!("a complete log on {}", name_brokers(&complete, "or")))
         }
-        (_, Some(leader)) if image.broker(leader).is_none() => {
-            refer(&format!("its last leader, broker {leader}, is unregistered"))
-        }
+        (_, Some(leader)) if image.broker(leader).is_none() => refer(&format!(
+            "its last leader, broker {leader}, is unregistered; if that broker still has its \
+                 disk, start it again"
+        )),
         (RecoveryDecision::WaitFor(nodes), _) if nodes.is_empty() => wait("any replica".to_owned()),
         (RecoveryDecision::WaitFor(nodes), _) => {
             let limit = if recovery.is_last_leader_intact() { "" } else { ", without a timeout" };

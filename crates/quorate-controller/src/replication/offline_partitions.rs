@@ -190,6 +190,7 @@ fn describe_partition(topic: Topic<'_>, recovery: UncleanRecovery<'_>) -> Offlin
                 && recovery.can_report(node),
             start: log.map_or(0, |log| log.start.0),
             epochs: log.map(LogEpochs::epochs_to_wire),
+            is_being_added: partition.adding.contains(&node),
             ..Default::default()
         }
     };

@@ -87,6 +87,9 @@ pub struct OfflineReplica {
     /// The [epochs](crate::extensions::LogReport::epochs) of the reported log; null if the replica
     /// has reported no log.
     pub epochs: Option<Vec<EpochEndData>>,
+    /// Whether a reassignment is adding the replica.
+    #[field(tag = 0)]
+    pub is_being_added: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

@@ -7,9 +7,10 @@
 //!    partition has had a leader or the winner has restarted since step 1.
 //! 5. The command prints the partitions that need the operator's decision.
 //!
-//! Each election is one record, and the command changes nothing else. It can therefore be
-//! interrupted and repeated.
+//! Each election is one record. Only [`--empty-on`](empty_partition) changes anything else. The
+//! command can be interrupted and repeated.
 
+mod empty_partition;
 mod proposal;
 mod report;
 mod stock_logs;
@@ -80,6 +81,10 @@ impl Elect {
     /// Returns whether all selected partitions have a leader.
     pub fn run(&self) -> anyhow::Result<bool> {
         let client = self.controllers.to_client();
+        if !self.choices.empty_on.is_empty() && !self.add_empty_replicas(&client)? {
+            return Ok(false);
+        }
+
         let OfflinePartitions { partitions, brokers } = self.wait_for_reports(&client)?;
         let compare = |partition| ComparedPartition::from_reports(partition, &brokers);
         let mut partitions: Vec<_> = partitions.into_values().map(compare).collect();
@@ -104,6 +109,10 @@ impl Elect {
         if self.execute {
             elect(&client, &mut proposals)
                 .context("some elections may be missing; repeat the command")?;
+            if let (Some(topic), Some(index)) = (&self.topic, self.partition) {
+                empty_partition::complete(&client, topic, index, &self.choices.empty_on)
+                    .context("the partition still lists its old brokers; repeat the command")?;
+            }
             offline = self.describe(&client)?.partitions.len();
         }
 
@@ -116,6 +125,28 @@ impl Elect {
             lines.iter().for_each(output::print_progress);
         }
         Ok(offline == 0)
+    }
+
+    /// Handles `--empty-on`. Returns false if a dry run has said all that there is to say.
+    fn add_empty_replicas(&self, client: &ClientArgs) -> anyhow::Result<bool> {
+        let brokers = &self.choices.empty_on;
+        let Some((_, partition)) = self.describe(client)?.partitions.pop_first() else {
+            return Ok(true);
+        };
+
+        let warning = empty_partition::check(client, &partition, brokers)?;
+        if self.json {
+            output::print_error(warning);
+        } else {
+            output::print_progress(format_args!("{warning}."));
+        }
+
+        if self.execute {
+            empty_partition::reassign(client, &partition.topic, partition.index, brokers)?;
+        } else if !self.json {
+            output::print_progress("Nothing was changed. Add --execute to empty the partition.");
+        }
+        Ok(self.execute || self.json)
     }
 
     /// The command line that holds the elections of these partitions with other choices.

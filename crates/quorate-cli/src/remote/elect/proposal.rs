@@ -10,6 +10,11 @@
 //!    lose. Wrong credentials, a timeout or a slow start must not elect an empty log.
 //! 5. **No empty replica is offered while a running replica is unread.** The unread log may be the
 //!    only copy, and a tired operator takes the first option.
+//! 6. **No winner is proposed if a later log contradicts a last leader with a new disk.** That disk
+//!    may hold an outdated copy, and then the later log is right. Or it holds the rescued log, and
+//!    the later log is an abandoned branch (Raft, figure 8). Only the operator can know.
+//! 7. **No partition is emptied without an option.** Unregistered brokers are given up, unless only
+//!    empty replicas would remain.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -27,8 +32,8 @@ use crate::remote::rebalance::join_ids;
 /// The losses that the operator accepts.
 #[derive(Debug, Default, PartialEq, Eq, Args)]
 pub struct Choices {
-    /// Accept the loss of whatever only these brokers hold. Unregistered brokers are always given
-    /// up.
+    /// Accept the loss of whatever only these brokers hold. Unregistered brokers are given up
+    /// anyway, unless that would empty the partition.
     #[arg(long, value_name = "ID,…", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
     give_up: Vec<i32>,
     /// Accept the proposed winners even if they lack records of the logs that were read. A log that
@@ -38,6 +43,10 @@ pub struct Choices {
     /// Elect the replica on this broker, whatever its log lacks.
     #[arg(long, value_name = "ID", requires = "topic", conflicts_with_all = ["give_up", "accept_loss"], value_parser = clap::value_parser!(i32).range(0..))]
     pub(super) winner: Option<i32>,
+    /// Give up all records of a partition whose brokers are all unregistered, and bring it back
+    /// empty on these brokers.
+    #[arg(long, value_name = "ID,…", value_delimiter = ',', requires = "partition", conflicts_with_all = ["give_up", "accept_loss", "winner"], value_parser = clap::value_parser!(i32).range(0..))]
+    pub(super) empty_on: Vec<i32>,
 }
 
 /// An offline partition with the logs of its replicas.
@@ -96,11 +105,25 @@ impl ComparedPartition {
             || replica.log.as_ref().is_ok_and(|log| !has_records(log));
         !is_empty || !self.replicas.iter().any(Replica::is_running_and_unread)
     }
+
+    /// Whether all replicas on registered brokers are empty (rule 7). A new replica whose log is
+    /// unread counts as empty.
+    fn has_only_empty_replicas(&self) -> bool {
+        let mut registered = self.replicas.iter().filter(|replica| !replica.is_unregistered());
+        registered.all(|replica| match &replica.log {
+            Ok(log) => log.end() == Offset::ZERO,
+            Err(_) => replica.state.is_being_added || replica.state.is_presumed_empty,
+        })
+    }
 }
 
 impl Replica {
     pub fn id(&self) -> i32 {
         self.state.broker_id
+    }
+
+    pub fn is_unregistered(&self) -> bool {
+        self.state.broker_epoch < 0
     }
 
     fn is_running_and_unread(&self) -> bool {
@@ -153,6 +176,7 @@ impl fmt::Display for Choices {
             (!self.give_up.is_empty()).then(|| format!("--give-up {}", join_ids(&self.give_up))),
             self.accept_loss.then(|| "--accept-loss".to_owned()),
             self.winner.map(|id| format!("--winner {id}")),
+            (!self.empty_on.is_empty()).then(|| format!("--empty-on {}", join_ids(&self.empty_on))),
         ];
         f.write_str(&options.into_iter().flatten().collect::<Vec<_>>().join(" "))
     }
@@ -200,7 +224,10 @@ impl Choices {
         let replicas = partition.replicas.iter();
         let offered =
             replicas.filter(|replica| replica.state.can_lead && partition.may_offer(replica));
-        for replica in offered.clone() {
+        let mut latest_first: Vec<_> = offered.clone().collect();
+        latest_first
+            .sort_by_key(|replica| Reverse(replica.log.as_ref().ok().map(LogEpochs::last_entry)));
+        for replica in latest_first {
             let is_outdone = offered.clone().any(|other| other.is_ahead_of(replica));
             if !is_outdone && !best.is_some_and(|best| best.contains(replica)) {
                 let choices = Choices { winner: Some(replica.id()), ..Choices::default() };
@@ -246,15 +273,19 @@ impl Choices {
             return Err(format!("broker {} may run, but its log is not available", unread.id()));
         }
 
+        let last_leader = partition
+            .replicas
+            .iter()
+            .find(|replica| replica.id() == partition.state.last_leader_id);
+        if let Some(leader) = last_leader {
+            self.check_last_leader(partition, leader)?;
+        }
+
         // The rank compares only the ends, and would prefer a log that has lost its start.
         let candidates: Vec<_> = available.collect();
         let is_behind =
             |replica: &Replica| candidates.iter().any(|other| other.is_ahead_of(replica));
-        let of_last_leader = partition
-            .replicas
-            .iter()
-            .find(|replica| replica.id() == partition.state.last_leader_id)
-            .and_then(|replica| replica.log.as_ref().ok());
+        let of_last_leader = last_leader.and_then(|replica| replica.log.as_ref().ok());
 
         // Among equal logs, the first replica wins.
         let logs =
@@ -267,7 +298,43 @@ impl Choices {
                 !replica.state.is_marked,
             )
         });
-        best.map(|(replica, _)| replica).ok_or_else(|| "no replica can lead now".to_owned())
+
+        // The new replicas of an emptied partition need no readable log.
+        let any = candidates.first().copied().filter(|_| self.empties(partition));
+        best.map(|(replica, _)| replica).or(any).ok_or_else(|| "no replica can lead now".to_owned())
+    }
+
+    /// Rule 6.
+    fn check_last_leader(
+        &self,
+        partition: &ComparedPartition,
+        leader: &Replica,
+    ) -> Result<(), String> {
+        let Some(of_leader) = leader.log.as_ref().ok().filter(|_| leader.state.is_presumed_empty)
+        else {
+            return Ok(());
+        };
+
+        let contradicts = |log: &LogEpochs| {
+            log.last_entry() > of_leader.last_entry() && log.contains(of_leader) == Some(false)
+        };
+        match self.kept_replicas(partition).find(|other| other.log.as_ref().is_ok_and(contradicts))
+        {
+            Some(other) => Err(format!(
+                "the last leader's files may be outdated: broker {} has later records, but may lack \
+                 some of broker {}",
+                other.id(),
+                leader.id()
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether `--empty-on` applies. It does not if an old broker has returned meanwhile.
+    fn empties(&self, partition: &ComparedPartition) -> bool {
+        let is_gone_or_named =
+            |replica: &Replica| replica.is_unregistered() || self.empty_on.contains(&replica.id());
+        !self.empty_on.is_empty() && partition.replicas.iter().all(is_gone_or_named)
     }
 
     /// The replicas that are not given up.
@@ -275,11 +342,14 @@ impl Choices {
         &self,
         partition: &'a ComparedPartition,
     ) -> impl Iterator<Item = &'a Replica> {
-        partition.replicas.iter().filter(|replica| !self.is_given_up(replica))
-    }
-
-    fn is_given_up(&self, replica: &Replica) -> bool {
-        replica.state.broker_epoch < 0 || self.give_up.contains(&replica.id())
+        let gives_up_all = self.empties(partition);
+        let gives_up_unregistered = !partition.has_only_empty_replicas();
+        let is_given_up = move |replica: &Replica| {
+            gives_up_all
+                || self.give_up.contains(&replica.id())
+                || (gives_up_unregistered && replica.is_unregistered())
+        };
+        partition.replicas.iter().filter(move |replica| !is_given_up(replica))
     }
 }
 
@@ -371,6 +441,14 @@ pub(super) mod tests {
             ([Rescued(15, &[(0, 30)]), SHORT, LONG], Some((1, false))),
             ([Rescued(0, &[(0, 30)]), SHORT, LONG], Some((1, true))),
             ([Log(15, &[(0, 20)]), Log(5, &[(0, 20)]), SHORT], Some((2, true))),
+            // The last leader's files may be outdated, or the later log is an abandoned branch.
+            ([Rescued(0, &[(0, 20)]), SHORT, NEWER], None),
+            ([Rescued(0, &[(1, 20), (0, 10)]), SHORT, Log(0, &[(2, 40), (0, 30)])], None),
+            ([Rescued(0, &[(0, 10)]), SHORT, NEWER], Some((3, true))),
+            // An unregistered broker may still have the only records.
+            ([Unregistered, Unregistered, Rescued(0, &[])], Some((3, false))),
+            ([Unregistered, Unregistered, Rescued(0, &[(0, 10)])], Some((3, true))),
+            ([Unregistered, Unregistered, EMPTY], Some((3, false))),
             // A sick broker has reported its log.
             ([LONG, Sick(0, &[(0, 20)]), SHORT], Some((1, true))),
             ([LONG, Sick(0, &[(0, 30)]), SHORT], Some((1, false))),
@@ -400,6 +478,8 @@ pub(super) mod tests {
             ([EMPTY, Starting, SHORT], &["--give-up 2"]),
             ([Rescued(0, &[]), Down, Down], &["--give-up 2,3"]),
             ([Rescued(15, &[(0, 30)]), SHORT, LONG], &["--accept-loss", "--winner 3"]),
+            ([Rescued(0, &[(0, 20)]), SHORT, NEWER], &["--winner 3", "--winner 1"]),
+            ([Unregistered, Unregistered, Rescued(0, &[])], &["--give-up 1,2"]),
             ([Down, Down, Down], &[]),
         ] {
             let partition = partition(0, states);

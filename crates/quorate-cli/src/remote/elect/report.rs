@@ -148,6 +148,14 @@ fn decision_lines(proposal: &Proposal<'_>, choices: &Choices) -> Vec<String> {
         }
     }
 
+    if partition.replicas.iter().all(Replica::is_unregistered) {
+        lines.push(format!(
+            "  If all those disks are gone for good, this partition alone comes back empty on the brokers that you name:\n    \
+             {} --partition {} --empty-on ID,…",
+            partition.state.topic, partition.state.index
+        ));
+    }
+
     let is_withheld = |replica: &Replica| replica.state.can_lead && !partition.may_offer(replica);
     if partition.replicas.iter().any(is_withheld) {
         lines.push(
@@ -162,7 +170,9 @@ fn decision_lines(proposal: &Proposal<'_>, choices: &Choices) -> Vec<String> {
 /// What makes a replica's log readable, and lets the replica lead.
 fn repair_advice(replica: &Replica) -> Option<String> {
     let id = replica.id();
-    if replica.state.is_starting {
+    if replica.is_unregistered() {
+        Some(format!("start the unregistered broker {id} again if it still has its disk"))
+    } else if replica.state.is_starting {
         Some(format!("wait for broker {id} if it is starting, or repair it if it is sick"))
     } else if !replica.state.can_lead {
         Some(format!("start broker {id} or repair its log directory"))
@@ -179,8 +189,8 @@ fn missing_disks_line<'a>(
     partitions: impl Iterator<Item = &'a ComparedPartition>,
 ) -> Option<String> {
     let replicas = partitions.flat_map(|partition| &partition.replicas);
-    let missing = replicas
-        .filter(|replica| replica.state.is_presumed_empty || replica.state.broker_epoch < 0);
+    let missing =
+        replicas.filter(|replica| replica.state.is_presumed_empty || replica.is_unregistered());
     let brokers: BTreeSet<i32> = missing.map(Replica::id).collect();
 
     (!brokers.is_empty()).then(|| {

@@ -326,7 +326,10 @@ impl EpochSearch {
         match found.filter(|found| found.end > self.log.start) {
             // Below its first epoch, Kafka echoes each requested epoch with the same offset.
             Some(found) if self.log.ends.last().is_some_and(|(_, later)| found.end >= *later) => {
+                // A copy of a compacted log lacks the epochs whose records were all overwritten.
+                // Only committed records are compacted, so they count as trimmed.
                 self.log.ends.pop();
+                self.log.start = found.end;
                 self.has_reached_start = true;
             }
             Some(found) => self.log.ends.push((found.epoch, found.end)),
@@ -347,7 +350,7 @@ mod tests {
     use super::*;
 
     /// Searches a log that ends at offset 100. `starts` is Kafka's leader-epoch-checkpoint.
-    fn search(start: i64, starts: &[(i32, i64)]) -> Option<Vec<(i32, i64)>> {
+    fn read_log(start: i64, starts: &[(i32, i64)]) -> Option<LogEpochs> {
         let first_epoch = LeaderEpoch(starts.first().map_or(-1, |(epoch, _)| *epoch));
         let first = ListedOffset { offset: Offset(start), epoch: first_epoch };
         let mut search = EpochSearch::new(first, Offset(100), 1000);
@@ -360,7 +363,28 @@ mod tests {
             let epoch = LeaderEpoch(floor.unwrap_or(requested));
             search.on_response(requested, end.map(|end| EpochEnd { epoch, end: Offset(end) }));
         }
-        Some(search.finish().ok()?.ends.iter().map(|(epoch, end)| (epoch.0, end.0)).collect())
+        search.finish().ok()
+    }
+
+    fn search(start: i64, starts: &[(i32, i64)]) -> Option<Vec<(i32, i64)>> {
+        Some(read_log(start, starts)?.ends.iter().map(|(epoch, end)| (epoch.0, end.0)).collect())
+    }
+
+    #[test]
+    fn a_copy_of_a_compacted_log_contains_the_logs_that_end_before_its_first_epoch() {
+        for (starts, (epoch, end), expected) in [
+            (&[(2, 40)][..], (1, 40), true),
+            (&[(1, 40)], (0, 40), true),
+            (&[(7, 40), (9, 60)], (0, 10), true),
+            (&[(2, 40)], (1, 41), false),
+            (&[(1, 40)], (0, 41), false),
+            (&[(0, 0), (2, 40)], (1, 30), false),
+            (&[(2, 40)], (3, 30), false),
+        ] {
+            let other =
+                LogEpochs { start: Offset::ZERO, ends: vec![(LeaderEpoch(epoch), Offset(end))] };
+            assert_eq!(read_log(0, starts).unwrap().contains(&other), Some(expected), "{starts:?}");
+        }
     }
 
     #[test]

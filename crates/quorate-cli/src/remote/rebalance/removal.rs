@@ -104,7 +104,9 @@ impl RemainingReplicas {
                     "the topic is not selected. Run the command without --topics"
                 }
                 Obstacle::NoLeader => {
-                    "there is no leader to copy from. Start a broker that has the data, or delete the topic"
+                    "there is no leader to copy from. Start a broker that has the data; an unregistered broker with \
+                     its disk can simply be started again. If all copies are gone, `quorate topics elect` shows how \
+                     the partition alone comes back empty"
                 }
                 Obstacle::Reassigning => {
                     "a reassignment is in progress. Run the command again, which waits for it"
