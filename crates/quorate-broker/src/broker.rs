@@ -246,10 +246,22 @@ impl Broker {
     /// [`poll`](Broker::poll) afterwards.
     ///
     /// If the image's program level is too high, the broker stops instead, with
-    /// [`ShutdownReason::UnsupportedLevel`].
+    /// [`ShutdownReason::UnsupportedLevel`]. A broker with several directories also stops if the
+    /// `metadata.version` is [too old](ShutdownReason::SeveralDirectoriesUnsupported).
     pub fn publish_image(&mut self, now: MonoTime, image: MetadataImage, end: Offset) {
         if let Err(error) = self.lifecycle.config().program_levels.check(&image, false) {
             self.lifecycle.stop(ShutdownReason::UnsupportedLevel(error));
+            return self.drive(now);
+        }
+
+        // At an older version, the controller would keep the replicas of a failed directory as
+        // leaders, and a start without that directory would create them again, empty.
+        let features = image.features();
+        if self.replicas.has_several_directories()
+            && features.has_metadata_version()
+            && !features.metadata_version().has_directories()
+        {
+            self.lifecycle.stop(ShutdownReason::SeveralDirectoriesUnsupported);
             return self.drive(now);
         }
 
@@ -570,7 +582,7 @@ impl Broker {
                 ReplicasOutput::CopyIgnored { partition, path, used } => {
                     let text = format!(
                         "the copy of {partition} in {} is ignored, because the replica is in the directory \
-                         {used}; delete the copy while the broker is stopped",
+                         {used}; compare the two, and move the copy away while the broker is stopped",
                         path.display()
                     );
                     self.outputs.push_back(BrokerOutput::Warning(text));

@@ -44,6 +44,9 @@ pub enum ShutdownReason {
     AllDirectoriesFailed,
     /// A [`Broker`](crate::Broker) has refused an image, because its program level is too high.
     UnsupportedLevel(ProgramLevelError),
+    /// A [`Broker`](crate::Broker) has several log directories, which need `metadata.version`
+    /// 3.7-IV2 (KIP-858). Kafka refuses them too.
+    SeveralDirectoriesUnsupported,
 }
 
 /// The events that the driver reports.

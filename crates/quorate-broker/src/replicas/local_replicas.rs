@@ -310,6 +310,11 @@ impl LocalReplicas {
         }
     }
 
+    /// Whether `log.dirs` has more than one directory, including those that are offline.
+    pub(crate) fn has_several_directories(&self) -> bool {
+        self.config.directories.len() + usize::from(self.config.has_offline_directory) > 1
+    }
+
     fn on_replica_failed(&mut self, id: PartitionId, directory: DirectoryId, reason: &str) {
         let name = self.partition_name(id);
         if !self.image.features().metadata_version().has_directories() {

@@ -43,10 +43,12 @@ pub fn describe_cluster(
         return describe_cluster_error_response(ErrorCode::NotController, message);
     }
     if !image.features().metadata_version().has_controller_registration() {
-        return describe_cluster_error_response(
-            ErrorCode::UnsupportedVersion,
-            "controllers are not registered at this metadata.version",
-        );
+        // Kafka returns this error too. Observers and backups need only the id.
+        let message = "controllers are not registered below metadata.version 3.7-IV0";
+        return DescribeClusterResponse {
+            cluster_id: context.cluster_id.to_string(),
+            ..describe_cluster_error_response(ErrorCode::UnsupportedVersion, message)
+        };
     }
 
     // Observers, workers and data nodes need the cluster's id, and can read the rest in the log.

@@ -316,7 +316,11 @@ impl BrokerNode {
                 }
 
                 if !self.is_stopping {
-                    let text = format!("this node shuts down on its own: {reason:?}");
+                    let mut text = format!("this node shuts down on its own: {reason:?}");
+                    if reason == ShutdownReason::SeveralDirectoriesUnsupported {
+                        text += "; several log.dirs need metadata.version 3.7-IV2, so upgrade that \
+                                 version, or give a new broker only one directory";
+                    }
                     self.push_event(NodeEvent::Warning(text));
                 } else if reason == ShutdownReason::ControlledShutdownTimedOut {
                     self.has_shutdown_timed_out = true;

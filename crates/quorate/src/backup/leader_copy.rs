@@ -28,6 +28,7 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use super::reason_to_keep;
+use crate::nodes::observer::{cluster_id_advice, cluster_id_of};
 use crate::nodes::run_blocking;
 
 const PERMISSION_HINT: &str =
@@ -75,9 +76,9 @@ pub enum TakeBackupError {
         servers: String,
     },
     /// The controller did not return the cluster's id.
-    #[error("cannot get the cluster id: {error}; {PERMISSION_HINT}")]
+    #[error("cannot get the cluster id: {error}")]
     ClusterId {
-        /// The error that the controller has returned.
+        /// The error that the controller has returned, and what to do.
         error: String,
     },
     /// The principal may not read the log.
@@ -149,11 +150,11 @@ async fn request_cluster_id(client: &Client) -> Result<String, TakeBackupError> 
     let endpoint_type = DescribeClusterRequest::CONTROLLERS;
     let request = DescribeClusterRequest { endpoint_type, ..Default::default() };
     let cluster = client.send_to_controller(&request).await.map_err(error_of_leader)?;
-    if cluster.error_code != ErrorCode::None {
-        let error = error_text(cluster.error_code, &cluster.error_message);
-        return Err(TakeBackupError::ClusterId { error });
-    }
-    Ok(cluster.cluster_id)
+    let error = error_text(cluster.error_code, &cluster.error_message);
+    cluster_id_of(cluster).map_err(|code| {
+        let error = format!("{error}; {}", cluster_id_advice(code, PERMISSION_HINT));
+        TakeBackupError::ClusterId { error }
+    })
 }
 
 /// One attempt. The files are written on a thread that may block.

@@ -9,7 +9,7 @@ pub(crate) mod format;
 mod http;
 pub(crate) mod log_directories;
 mod metadata_watch;
-mod observer;
+pub(crate) mod observer;
 pub(crate) mod observer_updates;
 mod running_controller;
 

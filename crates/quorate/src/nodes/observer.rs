@@ -19,7 +19,9 @@ use quorate_node::io::{Address, InvalidAddress};
 use quorate_node::quorum::QuorumConfig;
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_node::startup::initial_raft_state;
-use quorate_protocol::messages::{ApiKey, DescribeClusterRequest, DescribeQuorumRequest};
+use quorate_protocol::messages::{
+    ApiKey, DescribeClusterRequest, DescribeClusterResponse, DescribeQuorumRequest,
+};
 use quorate_raft::Config;
 use quorate_runtime::{
     BATCH_CACHE_BYTES, ClientSecurity, Clock, Limits, LogDirectory, MetricsReader, NodeError,
@@ -313,10 +315,27 @@ async fn request_cluster_id(
         ..Default::default()
     };
     let response = controller.send(&request).await?;
-    Ok(match response.error_code {
+    Ok(cluster_id_of(response))
+}
+
+/// The id in a controller's response to DescribeCluster. Below metadata.version 3.7-IV0 that
+/// request fails, but our controllers still return the id.
+pub(crate) fn cluster_id_of(response: DescribeClusterResponse) -> Result<String, ErrorCode> {
+    match response.error_code {
         ErrorCode::None => Ok(response.cluster_id),
+        ErrorCode::UnsupportedVersion if !response.cluster_id.is_empty() => Ok(response.cluster_id),
         error => Err(error),
-    })
+    }
+}
+
+/// What to do if a controller returns `error` instead of the cluster's id. `permission` is the
+/// advice for a denial.
+pub(crate) fn cluster_id_advice(error: ErrorCode, permission: &str) -> &str {
+    if error != ErrorCode::UnsupportedVersion {
+        return permission;
+    }
+    "Kafka's controllers return it only from metadata.version 3.7-IV0 on, so pass the id with \
+     --cluster-id, or with_cluster_id in a program"
 }
 
 /// The addresses of the controllers, as a broker knows them.
@@ -376,8 +395,12 @@ pub enum ObserverError {
     },
     /// The controller did not return the cluster's id.
     #[error(
-        "{address} does not return the cluster's id ({error}); allow this client Read on the topic \
-         quorate:observer. With ClusterAction, call ObserverSpec::with_cluster_id, or allow Alter on the cluster"
+        "{address} does not return the cluster's id ({error}); {}",
+        cluster_id_advice(
+            *.error,
+            "allow this client Read on the topic quorate:observer. With ClusterAction, call \
+             ObserverSpec::with_cluster_id, or allow Alter on the cluster"
+        )
     )]
     ClusterId {
         /// The controller.

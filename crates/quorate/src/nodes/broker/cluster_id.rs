@@ -13,6 +13,7 @@ use quorate_types::NodeId;
 use super::BrokerSpec;
 use crate::nodes::controller::NODE_KIND;
 use crate::nodes::format::format_directory;
+use crate::nodes::observer::cluster_id_advice;
 use crate::nodes::{ObserverError, ObserverSpec, run_blocking};
 
 impl BrokerSpec {
@@ -81,11 +82,12 @@ fn choose_cluster_id(
         // ClusterAction alone does not allow the question.
         (Some(configured), Err(ObserverError::ClusterId { .. })) => Ok(configured),
         (None, Err(ObserverError::ClusterId { address, error })) => {
-            let reason = format!(
-                "{address} does not return the cluster's id ({error}); allow a worker Write on the topic \
-                 {WORKER_RESOURCE_PREFIX}{node}, and a broker Write on the topic {BROKER_RESOURCE_PREFIX}{node}. \
-                 With ClusterAction alone, a broker needs BrokerSpec::with_cluster_id"
+            let permission = format!(
+                "allow a worker Write on the topic {WORKER_RESOURCE_PREFIX}{node}, and a broker Write on the topic \
+                 {BROKER_RESOURCE_PREFIX}{node}. With ClusterAction alone, a broker needs BrokerSpec::with_cluster_id"
             );
+            let advice = cluster_id_advice(error, &permission);
+            let reason = format!("{address} does not return the cluster's id ({error}); {advice}");
             Err(StartError::Rejected(reason.into()))
         }
         (_, Err(ObserverError::Start(error))) => Err(error),
