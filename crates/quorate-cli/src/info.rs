@@ -7,6 +7,7 @@ use quorate::metadata::directory::StoredMetadata;
 use quorate::settings::{ControllerSettings, SecuritySettings};
 use quorate::storage::vfs::OsVfs;
 use quorate::storage::{MetaProperties, StorageError, file_names};
+use quorate_runtime::LogDirectory;
 
 use crate::output;
 use crate::settings_source::load_settings;
@@ -67,6 +68,7 @@ impl Info {
             Err(error) => problems.push(error.to_string()),
         }
         problems.extend(metadata_problems(&controller.metadata_log_dir));
+        problems.extend(missing_id_problem(&controller));
 
         let dirs: Vec<String> = found.iter().map(|dir| dir.display().to_string()).collect();
         print_list("Found log directory:", "Found log directories:", &dirs);
@@ -103,6 +105,16 @@ fn metadata_problems(dir: &Path) -> Vec<String> {
         Ok(found) => found.problems,
         Err(error) => vec![error.to_string()],
     }
+}
+
+/// The start adds a missing `directory.id`, unless the quorum knows one.
+fn missing_id_problem(controller: &ControllerSettings) -> Option<String> {
+    let dir = &controller.metadata_log_dir;
+    if MetaProperties::read(&OsVfs, dir).ok()?.directory.is_some() {
+        return None;
+    }
+    let error = LogDirectory::check_id_can_be_added(&OsVfs, dir, controller.node).err()?;
+    Some(error.to_string())
 }
 
 fn describe_meta_properties(meta: &MetaProperties) -> String {

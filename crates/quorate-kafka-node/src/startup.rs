@@ -37,8 +37,9 @@ pub enum BootstrapError {
     },
     /// `bootstrap.checkpoint` sets no `metadata.version`.
     #[error(
-        "{path} sets no metadata.version, so no cluster can start from it; restore the file, or empty \
-         the directory and format it again"
+        "{path} sets no metadata.version, so no cluster can start from it; restore the file, or remove \
+         it if the directory holds a log: it is not used then. Only a directory without a log needs \
+         to be emptied and formatted again"
     )]
     NoFeatures {
         /// The file.

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use quorate_raft::{ElectionState, LogSummary, PersistentState};
 use quorate_storage::{RecoveredState, RecoveredVote, VoteLoss};
+use quorate_types::__private::REJOIN_ADVICE;
 use quorate_types::{ControlRecord, DirectoryId, Epoch, OffsetAndEpoch, ReplicaKey, VoterSet};
 
 /// The file with the node's vote is lost, so it could vote twice.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error(
     "the vote of this controller is lost beside a log of epoch {last_log_epoch}: {quorum_state_path}: {problem}; \
-     it must not vote again with this directory; restore the file, or empty the directory, \
-     format it with --no-initial-controllers if it belongs to a Kafka cluster, and let the \
-     controller join anew"
+     it must not vote again with this directory; if the file was moved away, put it back. If that is \
+     impossible: {REJOIN_ADVICE}. To join a Kafka cluster, format with --no-initial-controllers"
 )]
 pub struct VoteLost {
     /// The file, `quorum-state`.

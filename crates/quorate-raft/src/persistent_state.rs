@@ -9,6 +9,7 @@ use quorate_types::{
 
 use crate::RaftBatch;
 use crate::responses::is_valid_offset;
+use crate::storage::REPLACEMENT_RULES;
 
 /// Each incarnation has 2⁴⁰ ids, and the ids repeat after 2²³ starts.
 const IDS_PER_INCARNATION: u64 = 1 << 40;
@@ -85,8 +86,7 @@ pub enum PersistentStateError {
     /// records. The controller may have voted since, so it must not vote with this directory id.
     #[error(
         "quorum-state is missing or outdated beside a log that ends in epoch {log_epoch}: this \
-         voter no longer knows its vote; restore the file or format the directory anew and join as \
-         a new replica"
+         voter no longer knows its vote; if the file was moved away, put it back. {REPLACEMENT_RULES}"
     )]
     VoteLost {
         /// The last epoch of the log.
@@ -100,8 +100,8 @@ pub enum PersistentStateError {
     },
     /// The epoch is too large to be the result of elections.
     #[error(
-        "epoch {epoch} cannot have been reached: quorum-state or the log is damaged; restore it, or \
-         empty the directory, format it and join as a new replica"
+        "epoch {epoch} cannot have been reached: quorum-state or the log is damaged. \
+         {REPLACEMENT_RULES}"
     )]
     ImpossibleEpoch {
         /// The epoch of `quorum-state` or, if that is larger, of the log.

@@ -21,7 +21,8 @@ use quorate_node::bootstrap::{
 use quorate_node::io::{Address, Now};
 use quorate_storage::vfs::Vfs;
 use quorate_storage::{
-    FormatSpec, LogConfig, MetaProperties, RecoveredState, RecoveredVote, StorageError, format,
+    FormatSpec, LogConfig, MetaProperties, RecoveredState, RecoveredVote, StorageError, file_names,
+    format,
 };
 use quorate_types::{ControlRecord, DirectoryId, NodeId};
 
@@ -137,7 +138,9 @@ impl BootstrapDirectory<'_> {
 
         let properties = MetaProperties::read(&*self.vfs, self.path)?;
         let Some(directory) = properties.directory else {
-            return Err(StartError::NoDirectoryId { path: self.path.display().to_string() });
+            // The id was there when the log was opened.
+            let path = self.path.join(file_names::META_PROPERTIES);
+            return Err(StorageError::FileChanged { path, change: "changed" }.into());
         };
 
         let state = self.read_state(&properties.cluster_id.unwrap_or_default())?;

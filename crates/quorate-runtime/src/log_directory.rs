@@ -7,9 +7,9 @@ use quorate_storage::vfs::Vfs;
 use quorate_storage::{
     FormatSpec, LogConfig, MetaProperties, MetadataLog, RecoveredState, StorageError, format,
 };
-use quorate_types::{DirectoryId, NodeId};
+use quorate_types::{ControlRecord, DirectoryId, NodeId};
 
-use crate::StartError;
+use crate::{Clock, StartError, os_seeded_rng};
 
 /// The approximate size of the newest record batches that a node keeps in memory.
 pub const BATCH_CACHE_BYTES: usize = 4 * 1024 * 1024;
@@ -27,7 +27,8 @@ pub struct LogDirectory {
 }
 
 impl LogDirectory {
-    /// Opens a log directory in this file system, which must belong to this node and cluster.
+    /// Opens a log directory in this file system, which must belong to this node and cluster. A
+    /// directory without an id [gets one](Self::add_id).
     ///
     /// # Errors
     /// If the directory belongs to another node or cluster, or cannot be read.
@@ -40,14 +41,61 @@ impl LogDirectory {
     ) -> Result<LogDirectory, StartError> {
         let properties = MetaProperties::read(&*vfs, path)?;
         properties.check_owner(path, cluster_id, node)?;
-        let Some(id) = properties.directory else {
-            return Err(StartError::NoDirectoryId { path: path.display().to_string() });
+        let id = match properties.directory {
+            Some(id) => id,
+            None => LogDirectory::add_id(&*vfs, path, cluster_id, node)?,
         };
+
         let (log, recovered) = MetadataLog::open(vfs.clone(), path, config)?;
         for note in &recovered.notes {
             tracing::warn!(node = node.0, "{note}");
         }
         Ok(LogDirectory { vfs, id, log, recovered_state: recovered })
+    }
+
+    /// Gives a random id to a directory whose `meta.properties` has none, as Kafka wrote that file
+    /// before 3.7.
+    ///
+    /// # Errors
+    /// As [`check_id_can_be_added`](Self::check_id_can_be_added), or if the directory is in use or
+    /// cannot be written.
+    pub fn add_id(
+        vfs: &dyn Vfs,
+        path: &Path,
+        cluster_id: &str,
+        node: NodeId,
+    ) -> Result<DirectoryId, StartError> {
+        LogDirectory::check_id_can_be_added(vfs, path, node)?;
+
+        let new = DirectoryId(os_seeded_rng().uuid());
+        let now = Clock::new().now().wall;
+        let id = MetaProperties::add_directory_id(vfs, path, cluster_id, node, new, now)?;
+        tracing::info!(node = node.0, "{} had no directory.id, and now has {id}", path.display());
+        Ok(id)
+    }
+
+    /// Checks that a directory without an id is not a voter that the quorum knows by an id. With a
+    /// new id, the node would no longer be that voter. Changes no file.
+    ///
+    /// # Errors
+    /// [`StartError::NoDirectoryId`] with the known id, or if the log cannot be read.
+    pub fn check_id_can_be_added(
+        vfs: &dyn Vfs,
+        path: &Path,
+        node: NodeId,
+    ) -> Result<(), StartError> {
+        let state = MetadataLog::verify(vfs, path)?;
+        let voters = state.control.iter().rev().find_map(|(_, record)| match record {
+            ControlRecord::Voters(voters) => Some(voters),
+            _ => None,
+        });
+
+        match voters.and_then(|voters| voters.get(node)?.directory) {
+            Some(id) => {
+                Err(StartError::NoDirectoryId { path: path.display().to_string(), known: vec![id] })
+            }
+            None => Ok(()),
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use quorate_node::io::Address;
 use quorate_node::startup::VoteLost;
 use quorate_storage::StorageError;
+use quorate_types::__private::REJOIN_ADVICE;
 use quorate_types::{DirectoryId, NodeId};
 
 use crate::NodeError;
@@ -70,14 +71,20 @@ pub enum StartError {
         /// The cause.
         error: String,
     },
-    /// `meta.properties` has no `directory.id`, which every node needs.
+    /// `meta.properties` has no `directory.id`, although the cluster knows one. With a new id, the
+    /// directory would count as an empty disk.
     #[error(
-        "{path}/meta.properties has no directory.id; restore the file, or empty and format the directory \
-         and let the node join the cluster again"
+        "{path}/meta.properties has no directory.id, but the metadata log knows the directory by \
+         an id; add the line {} to that file. Only if this is a new disk, take an id from \
+         `quorate random-uuid` instead",
+        .known.iter().map(|id| format!("directory.id={id}")).collect::<Vec<_>>().join(" or ")
     )]
     NoDirectoryId {
         /// The log directory.
         path: String,
+        /// The ids that it may have had. There are several if several of a broker's directories
+        /// are missing or lack their ids.
+        known: Vec<DirectoryId>,
     },
     /// A socket or thread cannot be used.
     #[error("cannot start: {0}")]
@@ -141,8 +148,8 @@ pub enum DirectoryError {
     /// The directory has records or a vote, but its `meta.properties` is from before the cluster
     /// bootstrap.
     #[error(
-        "{directory} has a log, but its meta.properties is older than that; restore the file, or empty the \
-         directory and let the node join again"
+        "{directory} has a log, but its meta.properties is older than that; restore the file. If that is \
+         impossible: {REJOIN_ADVICE}"
     )]
     OutdatedProperties {
         /// The directory.
@@ -190,7 +197,7 @@ pub enum DirectoryError {
     /// Two directories have the same id.
     #[error(
         "{other} and {directory} have the same directory.id={id}: one is a copy of the other; restore its own \
-         meta.properties, or empty and format it"
+         meta.properties, or remove the line directory.id from the copied file"
     )]
     DuplicateId {
         /// The directory.

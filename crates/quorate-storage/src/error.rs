@@ -5,7 +5,10 @@ use std::path::{Path, PathBuf};
 
 use quorate_protocol::batch::BatchError;
 use quorate_protocol::snapshot::SnapshotError;
+use quorate_types::__private::REJOIN_ADVICE;
 use quorate_types::OffsetAndEpoch;
+
+use crate::file_names::META_PROPERTIES;
 
 /// Why an operation on a node's files has failed.
 #[derive(Debug, thiserror::Error)]
@@ -295,31 +298,62 @@ pub enum ParseError {
 }
 
 impl StorageError {
-    /// The message without the advice to restore the files or to empty the directory. That advice
-    /// is for a node whose quorum is alive. After a disaster, the directory may be the last copy.
+    /// The message for a directory that is the source of a recovery. It lacks the advice to replace
+    /// the node, which needs a quorum, but still says how to get the metadata out of the directory.
     pub fn without_advice(&self) -> String {
         let mut message = self.to_string();
         message.truncate(message.len() - self.advice().len());
-        message
+        message + &self.repair_advice() + &self.cut_advice()
     }
 
     /// The end of the message about a damaged directory; empty for other errors.
     fn advice(&self) -> String {
-        let missing = match self {
-            Self::Parse { error: ParseError::Version(_), .. } => return String::new(),
-            Self::CorruptLog { .. } | Self::Gap { .. } | Self::Parse { .. } => "the file",
-            Self::MissingSnapshot { log_start, .. } => {
-                &format!("a snapshot that ends at or after {log_start}")
+        let repair = self.repair_advice();
+        let rejoin = match self {
+            Self::CorruptLog { .. } => format!("; {REJOIN_ADVICE}"),
+            Self::Gap { .. } | Self::MissingSnapshot { .. } | Self::MissingLog { .. } => {
+                format!(". If that is impossible: {REJOIN_ADVICE}")
             }
-            Self::MissingLog { .. } => "them",
-            Self::MissingMetaProperties { .. } => {
-                "the file with the directory.id that the quorum knows"
+            _ => String::new(),
+        };
+        repair + &rejoin + &self.cut_advice()
+    }
+
+    /// How to repair the directory without any loss. An older copy of a segment is no such way: a
+    /// voter would forget records that it has acknowledged.
+    fn repair_advice(&self) -> String {
+        let rewrite = "; restore the file, or write it again with the lines version=1, \
+                       cluster.id=… and node.id=…. The next start adds the directory.id, or names \
+                       the one that the cluster knows";
+        match self {
+            Self::Parse { error: ParseError::Version(_), .. } => String::new(),
+            Self::Parse { path, .. } if path.ends_with(META_PROPERTIES) => rewrite.to_owned(),
+            Self::MissingMetaProperties { .. } => rewrite.to_owned(),
+            Self::Parse { .. } => "; restore the file".to_owned(),
+            Self::Gap { .. } | Self::MissingLog { .. } => {
+                "; if files were moved away, put them back".to_owned()
             }
+            Self::MissingSnapshot { log_start, .. } => format!(
+                "; restore a snapshot that ends at or after {log_start}, which can come from any \
+                 node of the cluster"
+            ),
+            _ => String::new(),
+        }
+    }
+
+    /// How to save the records before the damage.
+    fn cut_advice(&self) -> String {
+        let cut = match self {
+            Self::CorruptLog { position, .. } => format!(
+                "cut this file with `truncate -s {position}`, and delete all later *.log files"
+            ),
+            Self::Gap { .. } => "delete this and all later *.log files".to_owned(),
             _ => return String::new(),
         };
         format!(
-            "; restore {missing}, or empty the directory, format it, and let the node join the \
-             quorum again"
+            ". To recover the records before the damage, copy the directory. In the copy, {cut}. \
+             The copy lacks acknowledged records, so no controller may start on it. Use it only as \
+             a source of `quorate recover`, or of `backup_from_directory` for a service"
         )
     }
 }

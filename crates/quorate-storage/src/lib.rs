@@ -26,9 +26,9 @@
 //!
 //! Of these, only [`LogFiles`] is available without the default feature `write`.
 //!
-//! Opening a log repairs any damage that a crash can cause, and reports the repairs. Any other
-//! damage is an error that names the file, the position and what to do. [`MetadataLog::verify`]
-//! checks a log without modifying it.
+//! Opening a log repairs any damage that a crash can cause or a snapshot covers, and reports the
+//! repairs. Any other damage is an error that names the file, the position and what to do.
+//! [`MetadataLog::verify`] checks a log without modifying it.
 //!
 //! ```
 //! use std::path::Path;

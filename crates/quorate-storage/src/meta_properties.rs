@@ -9,6 +9,7 @@ use crate::error::{IoContext, ParseError, StorageError};
 use crate::file_names::{
     LogFileKind, META_PROPERTIES, METADATA_PARTITION_DIR, QUORUM_STATE, parse_file_name,
 };
+use crate::log::lock_log_dir;
 use crate::properties;
 use crate::vfs::{Vfs, replace_file};
 
@@ -49,6 +50,32 @@ impl MetaProperties {
     pub fn write(&self, vfs: &dyn Vfs, log_dir: &Path, at: WallTime) -> Result<(), StorageError> {
         let path = log_dir.join(META_PROPERTIES);
         replace_file(vfs, &path, &self.encode(at)).context("write", &path)
+    }
+
+    /// Gives the id `new` to a log directory whose file has none, as Kafka does since 3.7. Returns
+    /// the id that the directory has now. The directory is locked meanwhile.
+    ///
+    /// # Errors
+    /// If the directory is in use, belongs to another cluster or node, or cannot be written.
+    pub fn add_directory_id(
+        vfs: &dyn Vfs,
+        log_dir: &Path,
+        cluster_id: &str,
+        node: NodeId,
+        new: DirectoryId,
+        at: WallTime,
+    ) -> Result<DirectoryId, StorageError> {
+        let _lock = lock_log_dir(vfs, log_dir)?;
+        let stored = MetaProperties::read(vfs, log_dir)?;
+        stored.check_owner(log_dir, cluster_id, node)?;
+        if let Some(id) = stored.directory {
+            return Ok(id);
+        }
+
+        let cluster_id = Some(cluster_id.to_owned());
+        MetaProperties { cluster_id, node: Some(node), directory: Some(new) }
+            .write(vfs, log_dir, at)?;
+        Ok(new)
     }
 
     /// Returns an error if the directory belongs to another cluster or node.

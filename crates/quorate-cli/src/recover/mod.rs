@@ -133,9 +133,11 @@ impl Recover {
         let mut sources = [Some(&images.chosen), images.replaced.as_ref()].into_iter().flatten();
         if let Some(delay) = sources.find_map(|image| image.balancer_settings().replace_after) {
             let delay = delay.as_millis();
+            let address = Address::from(controller.endpoint());
             output::print_report(format_args!(
                 "The repair of replicas is switched off, because the recovered ISRs may be stale. When all brokers\n\
-                 follow the recovered log, run `quorate configs --cluster --set {REPLACE_AFTER_CONFIG}={delay}`."
+                 that still exist follow the recovered log, run this, with --command-config if the listener is secured:\n  \
+                 quorate configs --cluster --set {REPLACE_AFTER_CONFIG}={delay} --bootstrap-controller {address}"
             ));
         }
         output::print_progress(report::owner_of_files_text(&controller.metadata_log_dir));
@@ -200,6 +202,7 @@ impl Recover {
             bail!(
                 "{file} sets controller.quorum.voters, but a recovered quorum is dynamic. On all controllers, \
                  replace it by controller.quorum.bootstrap.servers=HOST:PORT,… with the same addresses. \
+                 If advertised.listeners is not set, set it to the controller's own address from that list. \
                  Brokers can keep their setting"
             );
         }

@@ -226,14 +226,18 @@ fn missing_text(plan: &RecoveryPlan, sources: &[SurvivingLog]) -> String {
     let chosen = &sources[plan.chosen];
     let is_source = |voter: &_| sources.iter().any(|source| source.belongs_to(*voter));
     let present = chosen.voters.replica_keys().filter(is_source).count();
+    let is_intact = |voter: &_| {
+        sources.iter().any(|source| source.belongs_to(*voter) && !source.may_lack_tail())
+    };
+    let intact = chosen.voters.replica_keys().filter(is_intact).count();
 
     // A majority has every acknowledged record, and two majorities overlap. Not so across a
     // recovery.
     let missed = missed_sources(plan, sources);
     let mut lines = Vec::new();
-    if present >= chosen.voters.majority() && !plan.replaces_recovery() && missed.is_empty() {
+    if intact >= chosen.voters.majority() && !plan.replaces_recovery() && missed.is_empty() {
         lines.push(format!(
-            "No acknowledged change is missing, unless the directories are old copies: the sources include {present} \
+            "No acknowledged change is missing, unless the directories are old or cut copies: the sources include {present} \
              of the {} voters.",
             chosen.voters.len()
         ));
@@ -244,6 +248,11 @@ fn missing_text(plan: &RecoveryPlan, sources: &[SurvivingLog]) -> String {
             chosen.log.end().offset,
             chosen.voters.len()
         ));
+        if intact < present {
+            let damaged = present - intact;
+            lines.push(format!("In {damaged} of them, the end of the log is damaged or missing."));
+        }
+
         let is_absent = |id: &&NodeId| {
             !sources.iter().any(|source| source.log.owner().is_some_and(|owner| owner.id == **id))
         };

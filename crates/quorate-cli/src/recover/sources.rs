@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{anyhow, bail};
 use quorate::metadata::directory::StoredMetadata;
 use quorate::storage::vfs::OsVfs;
-use quorate::storage::{LogFiles, LogSource, StorageError};
+use quorate::storage::{LogFiles, LogSource, RepairNote, StorageError};
 use quorate::types::{Address, Endpoint, NodeId, Offset, ReplicaKey, VoterSet, WallTime};
 use quorate_kafka_node::recovery::summarize_source;
 use quorate_node::recovery::SourceSummary;
@@ -89,6 +89,19 @@ impl SurvivingLog {
             .collect()
     }
 
+    /// Whether the end of the log is damaged or missing. A torn write looks the same as an
+    /// acknowledged batch in which a bit has flipped.
+    pub fn may_lack_tail(&self) -> bool {
+        use RepairNote::{ClearedLog, LostTail, NoSegments, TornTail};
+
+        self.log.state().notes.iter().any(|note| {
+            matches!(
+                note,
+                TornTail { .. } | LostTail { .. } | ClearedLog { .. } | NoSegments { .. }
+            )
+        })
+    }
+
     /// Whether this is the directory of that voter. An empty log may be that of a static voter with
     /// a new disk.
     pub fn belongs_to(&self, voter: ReplicaKey) -> bool {
@@ -106,8 +119,8 @@ pub fn read_sources(paths: &[PathBuf]) -> anyhow::Result<Vec<SurvivingLog>> {
         output::print_progress(format_args!("Reading {}", path.display()));
         sources.push(SurvivingLog::read(path).map_err(|error| {
             anyhow!(
-                "{} cannot be a source: {}. Nothing was written. Correct the path, or leave it out and recover \
-                 from the others",
+                "{} cannot be a source: {}. Nothing was written. Correct the path, or repair a copy of the \
+                 source. If you leave it out, the changes that only it has are lost",
                 path.display(),
                 output::error_with_causes(&error)
             )

@@ -65,7 +65,7 @@ impl AddVoter {
         let meta = MetaProperties::read(&OsVfs, &controller.metadata_log_dir)?;
         let directory = meta.directory.with_context(|| {
             let dir = controller.metadata_log_dir.display();
-            format!("{dir}/meta.properties contains no directory.id")
+            format!("{dir}/meta.properties contains no directory.id; start the controller, which adds it")
         })?;
         let request = AddRaftVoterRequest {
             cluster_id: meta.cluster_id,

@@ -93,7 +93,7 @@ fn assert_contains(log: &str, expected: &[&str]) {
 /// Damages a file whose last batch starts at the given position.
 type Damage = fn(&Path, usize);
 
-const REJOIN_HINT: &str = "empty the directory, format it";
+const REJOIN_HINT: &str = "if a majority of the voters is intact, this node can copy the log again";
 
 fn last_segment(data: &DataDir) -> PathBuf {
     data.segments().pop().unwrap()
@@ -270,7 +270,7 @@ fn a_controller_with_a_lost_vote_does_not_start() {
     );
 
     used.assert_start_fails(
-        &["data: epoch 2147483647 cannot have been reached", REJOIN_HINT],
+        &["data: epoch 2147483647 cannot have been reached", "Without a majority, recover"],
         |data| {
             let state = complete.replace("Epoch\":1", "Epoch\":2147483647");
             replace_file(&data.metadata_log_file("quorum-state"), state.as_bytes());
@@ -301,15 +301,15 @@ fn a_foreign_or_incomplete_directory_is_rejected() {
     let mut used = UsedDirectory::new();
     let meta = |data: &DataDir| data.file("meta.properties");
     used.assert_start_fails(
-        &["meta.properties is missing, but there is a metadata log", REJOIN_HINT],
+        &["meta.properties is missing, but there is a metadata log", "write it again"],
         |data| {
             fs::remove_file(meta(data)).unwrap();
         },
     );
-    used.assert_start_fails(&["meta.properties contains no cluster.id", REJOIN_HINT], |data| {
+    used.assert_start_fails(&["meta.properties contains no cluster.id", "add the line"], |data| {
         replace_file(&meta(data), b"")
     });
-    used.assert_start_fails(&["meta.properties contains no cluster.id", REJOIN_HINT], |data| {
+    used.assert_start_fails(&["meta.properties contains no cluster.id", "add the line"], |data| {
         replace_file(&meta(data), &[0xff; 100])
     });
     for (key, line, reason) in [
@@ -322,7 +322,7 @@ fn a_foreign_or_incomplete_directory_is_rejected() {
         ("node.id", "", "node.id is missing"),
         ("cluster.id", "", "cluster.id is missing"),
         ("directory.id", "directory.id=x", "directory.id cannot be \"x\""),
-        ("directory.id", "", "has no directory.id"),
+        ("directory.id", "", "knows the directory by an id; add the line directory.id="),
     ] {
         used.assert_start_fails(&["data/meta.properties", reason], |data| {
             data.set_property(key, line)

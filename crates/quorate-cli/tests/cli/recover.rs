@@ -241,7 +241,7 @@ fn sources_that_do_not_fit_are_refused() {
     site.assert_refused(&["good", "missing"], "No such file");
     site.assert_refused(&["good", "c1.properties"], "is not a valid backup");
     let output = site.assert_refused(&["good", "damaged"], "is corrupt at position");
-    assert!(!output.contains("empty the directory"), "{output}");
+    assert!(!output.contains("replace the controller"), "{output}");
 
     site.configure("log.dirs=data-1,good\nmetadata.log.dir=data-1\n");
     site.assert_refused(&["good"], "good holds data");

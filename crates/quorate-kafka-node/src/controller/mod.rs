@@ -362,7 +362,7 @@ impl ControllerNode {
             EngineError::Bootstrap { .. } if error.is_fatal() => self
                 .stop_with_fault(NodeFailure::InvalidConfig(format!(
                     "{error}; a new cluster starts with the records of bootstrap.checkpoint: restore \
-                     that file, or empty the directory and format it again"
+                     that file, or, as the directory holds no metadata yet, empty it and format it again"
                 ))),
             other => self.events.push(NodeEvent::Fault(other.to_string())),
         }

@@ -125,7 +125,7 @@ fn decide_with_members(own: &NodeStatus, members: &[(&NodeStatus, &ClusterBootst
         return Decision::Wait(format!(
             "node {id} belongs to the cluster {cluster_id:?}, which was bootstrapped without this \
              directory; empty this directory to join that cluster, or, to replace that cluster, stop \
-             that node, empty its directory and restore it too"
+             that node, move its files away, because they may be newer than the backup, and restore it too"
         ));
     }
 

@@ -39,7 +39,8 @@ pub enum RecoverError {
     /// The next epoch or offset would be one that nodes do not accept.
     #[error(
         "the log cannot continue in epoch {epoch}, which is out of range; check the clock of this \
-         machine, and leave out a source with an implausible epoch or offset"
+         machine. If the quorum-state of a source has an implausible epoch, use a copy of that source \
+         without the file. Leave out a source only if its log is implausible"
     )]
     OutOfRange {
         /// The epoch.

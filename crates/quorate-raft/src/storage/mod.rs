@@ -18,7 +18,7 @@ pub use self::survivors::{SurvivingLog, Survivors, SurvivorsError};
 use crate::{FatalError, PersistentStateError, RaftBatch};
 
 /// Ends each error after which an operator may want to replace the disk.
-const REPLACEMENT_RULES: &str = "To replace a lost or damaged storage, let an empty one join the \
+pub(crate) const REPLACEMENT_RULES: &str = "To replace a lost or damaged storage, let an empty one join the \
     cluster, while a majority of the voters runs. Without a majority, recover the cluster from its \
     surviving storages";
 

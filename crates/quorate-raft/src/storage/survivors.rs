@@ -68,7 +68,11 @@ pub struct SurvivingLog {
 #[non_exhaustive]
 pub enum SurvivorsError {
     /// A source cannot be read.
-    #[error("source number {} cannot be read; correct it, or leave it out: {error}", index + 1)]
+    #[error(
+        "source number {} cannot be read; correct its path, or repair a copy of it. If you leave it \
+         out, the changes that only it has are lost: {error}",
+        index + 1
+    )]
     Unreadable {
         /// The index of the source.
         index: usize,
@@ -87,8 +91,8 @@ pub enum SurvivorsError {
     NoRecords,
     /// The new log would begin at an epoch or offset that nodes do not accept.
     #[error(
-        "the log cannot continue in epoch {0}, which is out of range; check the clock, and leave \
-         out a source with an implausible epoch or offset"
+        "the log cannot continue in epoch {0}, which is out of range; check the clock. If it is \
+         right, a source has an implausible epoch or offset; leaving it out loses what only it has"
     )]
     OutOfRange(Epoch),
 }

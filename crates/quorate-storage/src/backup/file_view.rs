@@ -36,6 +36,13 @@ impl FileView {
         Ok(())
     }
 
+    /// Shows the bytes of the file `from` that start at `position` under the path `to`.
+    pub(super) fn add_tail(&mut self, from: &Path, position: u64, to: &Path) {
+        if let Some(FileRange { file, range }) = self.files.get(from).cloned() {
+            self.add(to.to_path_buf(), file, range.start + position..range.end);
+        }
+    }
+
     pub(super) fn hide(&mut self, path: &Path) {
         self.files.remove(path);
     }

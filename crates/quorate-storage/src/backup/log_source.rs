@@ -59,7 +59,8 @@ impl LogSource {
     /// log directory.
     ///
     /// # Errors
-    /// If the path holds no log, or a log with damage that a crash cannot cause.
+    /// If the path holds no log, or a log with damage that neither a crash explains nor a snapshot
+    /// covers.
     pub fn open(vfs: &dyn Vfs, path: &Path) -> Result<LogSource, StorageError> {
         if vfs.exists(path) {
             return LogSource::open_backup(vfs, path);
@@ -238,6 +239,7 @@ fn hide_damage(view: &mut FileView, dir: &Path) -> Result<RecoveredState, Storag
             RepairAction::Remove(path) => view.hide(path),
             RepairAction::Truncate(path, len) => view.shorten(path, *len),
             RepairAction::Create(path) => view.shorten(path, 0),
+            RepairAction::CopyTail { from, position, to } => view.add_tail(from, *position, to),
         }
     }
     for note in &plan.recovered.notes {

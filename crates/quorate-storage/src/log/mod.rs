@@ -17,6 +17,7 @@ mod vote_marker;
 
 pub use config::LogConfig;
 pub use metadata_log::MetadataLog;
+pub(crate) use open_log::lock_log_dir;
 pub use reader::LogReader;
 pub(crate) use recovery::{RepairAction, plan_recovery};
 pub use retention::{Retention, RetentionCleaner};

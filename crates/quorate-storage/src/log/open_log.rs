@@ -6,20 +6,22 @@ use std::sync::Arc;
 
 use super::LogConfig;
 use super::metadata_log::MetadataLog;
-use super::recovery::{RecoveryPlan, RepairAction, plan_recovery};
+use super::recovery::{RecoveryPlan, RepairAction, TEMPORARY_SEGMENT_EXTENSION, plan_recovery};
 use super::shared_log::{LogState, Segment, SharedLogState};
 use super::vote_marker;
 use crate::error::{IoContext, StorageError};
 use crate::file_names;
 use crate::recovered_state::RecoveredState;
-use crate::vfs::{LockGuard, OpenMode, Vfs, replace_file};
+use crate::vfs::{LockGuard, OpenMode, Vfs, read_chunk, replace_file};
 
 /// The content of `partition.metadata`: the topic id of the metadata log.
 const PARTITION_METADATA: &[u8] = b"version: 0\ntopic_id: AAAAAAAAAAAAAAAAAAAAAQ";
 
+const COPY_CHUNK_BYTES: u64 = 1024 * 1024;
+
 impl MetadataLog {
     /// Locks a log directory, and opens or creates its log. Repairs the damage that a crash can
-    /// cause. The returned state is durable.
+    /// cause, or that the latest snapshot covers. The returned state is durable.
     pub fn open(
         vfs: Arc<dyn Vfs>,
         log_dir: &Path,
@@ -64,7 +66,10 @@ impl MetadataLog {
     }
 }
 
-fn lock_log_dir(vfs: &dyn Vfs, log_dir: &Path) -> Result<Box<dyn LockGuard>, StorageError> {
+pub(crate) fn lock_log_dir(
+    vfs: &dyn Vfs,
+    log_dir: &Path,
+) -> Result<Box<dyn LockGuard>, StorageError> {
     let path = log_dir.join(file_names::LOCK);
     match vfs.lock(&path) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -89,10 +94,30 @@ fn apply_repairs(vfs: &dyn Vfs, dir: &Path, actions: &[RepairAction]) -> Result<
                 let file = vfs.open(path, OpenMode::Truncate).context("create", path)?;
                 file.sync().context("sync", path)?;
             }
+            RepairAction::CopyTail { from, position, to } => copy_tail(vfs, from, *position, to)?,
         }
         vfs.sync_dir(dir).context("sync", dir)?;
     }
     Ok(())
+}
+
+fn copy_tail(vfs: &dyn Vfs, from: &Path, start: u64, to: &Path) -> Result<(), StorageError> {
+    let temporary = &to.with_extension(TEMPORARY_SEGMENT_EXTENSION);
+    let source = vfs.open(from, OpenMode::Read).context("open", from)?;
+    let copy = vfs.open(temporary, OpenMode::Truncate).context("create", temporary)?;
+
+    let mut copied = 0;
+    loop {
+        let chunk = read_chunk(&*source, start + copied, COPY_CHUNK_BYTES).context("read", from)?;
+        if chunk.is_empty() {
+            break;
+        }
+        copy.write_at(copied, &chunk).context("write", temporary)?;
+        copied += chunk.len() as u64;
+    }
+
+    copy.sync().context("sync", temporary)?;
+    vfs.rename(temporary, to).context("rename", temporary)
 }
 
 fn open_segments(vfs: &dyn Vfs, dir: &Path, plan: &RecoveryPlan) -> Result<LogState, StorageError> {

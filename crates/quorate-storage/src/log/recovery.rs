@@ -7,7 +7,8 @@
 //!    - an interrupted truncation, if the missing segment was renamed to `.deleted`;
 //!    - a torn write, if no valid batch comes after it.
 //!
-//!    Everything else is an error.
+//!    Other damage is repaired if the snapshot covers everything before the next valid batch. The
+//!    log then starts with that batch. Everything else is an error.
 //! 3. If the latest snapshot is ahead of the log, clear the log. If the log does not start at 0, a
 //!    snapshot must reach its start.
 //! 4. Read `quorum-state`.
@@ -22,7 +23,7 @@ use quorate_protocol::snapshot::SnapshotHeader;
 use quorate_types::{ControlRecord, Epoch, EpochHistory, Offset, OffsetAndEpoch};
 
 use super::leader_epochs::EpochStarts;
-use super::scan::{ScanResult, find_valid_batch, scan_batches};
+use super::scan::{ScanResult, find_batch_after_damage, find_valid_batch, scan_batches};
 use super::sparse_index::SparseIndex;
 use super::vote_marker;
 use crate::error::{IoContext, StorageError};
@@ -30,6 +31,9 @@ use crate::file_names::{self, LogFileKind};
 use crate::recovered_state::{RecoveredState, RecoveredVote, RepairNote};
 use crate::snapshot_file::{SnapshotInfo, is_invalid_snapshot, validate_snapshot};
 use crate::vfs::{OpenMode, Vfs, VfsFile};
+
+/// The extension of a segment that a repair has not written completely.
+pub(super) const TEMPORARY_SEGMENT_EXTENSION: &str = "log.tmp";
 
 /// A segment after the repairs.
 #[derive(Debug)]
@@ -45,6 +49,12 @@ pub(crate) enum RepairAction {
     Remove(PathBuf),
     Truncate(PathBuf, u64),
     Create(PathBuf),
+    /// Atomically creates the file `to` with the bytes of `from` that start at `position`.
+    CopyTail {
+        from: PathBuf,
+        position: u64,
+        to: PathBuf,
+    },
 }
 
 /// The state of a log directory, and the repairs that lead to it.
@@ -130,6 +140,23 @@ impl PartitionDirEntries {
     }
 }
 
+/// Where the batches of a segment are before the repairs.
+#[derive(Debug, Clone, Copy)]
+struct SegmentSource {
+    /// The first offset of the segment.
+    base: Offset,
+    /// The base offset in the name of the file.
+    file_base: Offset,
+    /// The position of the segment's first batch in that file.
+    start: u64,
+}
+
+impl SegmentSource {
+    fn whole_file(base: Offset) -> SegmentSource {
+        SegmentSource { base, file_base: base, start: 0 }
+    }
+}
+
 struct Recovery<'a> {
     vfs: &'a dyn Vfs,
     log_dir: &'a Path,
@@ -192,13 +219,29 @@ impl Recovery<'_> {
                 return Ok(());
             }
 
-            let scanned = self.read_segment(base)?;
-            if let Some(error) = scanned.error {
-                let later = &bases[index + 1..];
-                let end = scanned.end.offset;
-                if !self.repair_torn_tail(base, scanned.position, end, error, later)? {
-                    return Ok(());
+            let mut source = SegmentSource::whole_file(base);
+            let mut scanned = self.read_segment(source)?;
+
+            // Damage before the snapshot costs nothing. Whole segments are dropped if that is
+            // enough, because the rest of a segment must be copied.
+            let later = &bases[index + 1..];
+            if let Some(error) = &scanned.error {
+                if later
+                    .first()
+                    .is_some_and(|next| self.remove_covered_segments(*next, base, error))
+                {
+                    continue;
                 }
+                if let Some(tail) = self.find_tail_after_covered_damage(base, &scanned)? {
+                    self.start_log_with_tail(tail, error);
+                    source = tail;
+                    scanned = self.read_segment(source)?;
+                }
+            }
+
+            if let Some(error) = scanned.error {
+                let end = scanned.end.offset;
+                return self.repair_torn_tail(source, scanned.position, end, error, later);
             }
         }
         Ok(())
@@ -263,15 +306,68 @@ impl Recovery<'_> {
         true
     }
 
-    fn read_segment(&mut self, base: Offset) -> Result<ScanResult, StorageError> {
-        let path = self.segment_path(base);
+    /// Finds the batches after the last damage that the snapshot covers, in the segment whose scan
+    /// has failed. Returns `None` if that first damage is not covered.
+    fn find_tail_after_covered_damage(
+        &self,
+        file_base: Offset,
+        failed: &ScanResult,
+    ) -> Result<Option<SegmentSource>, StorageError> {
+        let Some((snapshot, _)) = self.snapshot else {
+            return Ok(None);
+        };
+        let path = self.segment_path(file_base);
+        let file = self.open_file(&path)?;
+        let len = file.len().context("read", &path)?;
+
+        let mut tail = None;
+        let mut scanned = failed.clone();
+        while scanned.error.is_some() {
+            let next = find_batch_after_damage(&*file, len, &scanned, snapshot);
+            let Some((start, base)) = next.context("read", &path)? else { break };
+
+            // The new segment needs a name of its own, and each turn must make progress.
+            let previous = tail.unwrap_or(SegmentSource::whole_file(file_base));
+            if base > snapshot.offset || base <= previous.base {
+                break;
+            }
+
+            tail = Some(SegmentSource { base, file_base, start });
+            let end = OffsetAndEpoch { offset: base, epoch: Epoch(0) };
+            scanned = scan_batches(&*file, start, len, end, |_, _| io::Result::Ok(()))
+                .context("read", &path)?;
+        }
+        Ok(tail)
+    }
+
+    /// Replaces all segments so far by a copy of the intact tail of the last one.
+    fn start_log_with_tail(&mut self, tail: SegmentSource, found: &BatchError) {
+        // The tail may hold acknowledged records, so its copy is durable before anything is
+        // removed. After a crash in between, the next start finds a covered segment before that
+        // copy.
+        self.repair_actions.push(RepairAction::CopyTail {
+            from: self.segment_path(tail.file_base),
+            position: tail.start,
+            to: self.segment_path(tail.base),
+        });
+        self.remove_covered_segments(tail.base, tail.file_base, found);
+
+        // The copy reuses the temporary file of an interrupted attempt.
+        let reused = file_names::segment_file_name(tail.base, TEMPORARY_SEGMENT_EXTENSION);
+        self.entries.temporary_files.retain(|name| *name != reused);
+    }
+
+    /// The position in the result is one in the file.
+    fn read_segment(&mut self, source: SegmentSource) -> Result<ScanResult, StorageError> {
+        let SegmentSource { base, file_base, start } = source;
+        let path = self.segment_path(file_base);
         let file = self.open_file(&path)?;
         let len = file.len().context("read", &path)?;
 
         let mut index = SparseIndex::default();
-        let start = self.end.unwrap_or(OffsetAndEpoch { offset: base, epoch: Epoch(0) });
-        let scanned = scan_batches(&*file, 0, len, start, |position, batch| {
-            index.add_batch(base, batch.header(), position);
+        let previous = self.end.unwrap_or(OffsetAndEpoch { offset: base, epoch: Epoch(0) });
+        let scanned = scan_batches(&*file, start, len, previous, |position, batch| {
+            index.add_batch(base, batch.header(), position - start);
             self.epochs.add_epoch(batch.epoch(), batch.base_offset());
             batch.add_to_history(&mut self.history);
             add_control_records(&mut self.control_records, batch)
@@ -280,33 +376,30 @@ impl Recovery<'_> {
         .map_err(|error| error.with_path(&path))?;
 
         self.end = Some(scanned.end);
-        self.segments.push(ScannedSegment { base, size: scanned.position, index });
+        self.segments.push(ScannedSegment { base, size: scanned.position - start, index });
         Ok(scanned)
     }
 
-    /// Repairs the segment at `base`, which has no valid batch at `position`, if that can be a torn
-    /// write or a snapshot covers it. Returns whether the later segments belong to the log.
+    /// Ends the log at `position` of a segment's file, where there is no valid batch, if that can
+    /// be a torn write.
     fn repair_torn_tail(
         &mut self,
-        base: Offset,
+        source: SegmentSource,
         position: u64,
         end: Offset,
         error: BatchError,
         later: &[Offset],
-    ) -> Result<bool, StorageError> {
-        if let Some(next) = later.first()
-            && self.remove_covered_segments(*next, base, &error)
-        {
-            return Ok(true);
-        }
-
-        let path = self.segment_path(base);
+    ) -> Result<(), StorageError> {
+        let path = self.segment_path(source.file_base);
         let file = self.open_file(&path)?;
         let len = file.len().context("read", &path)?;
 
         // A crash tears only the unsynced end of the log. Valid data after the damage may have been
         // acknowledged, and dropping it could lose committed records.
-        let next_valid = find_valid_batch(&*file, position, len, end).context("read", &path)?;
+        // A batch with a wrong offset counts as such data, unless the snapshot has its records.
+        let is_covered = self.snapshot.as_ref().is_some_and(|(id, _)| end < id.offset);
+        let from = if is_covered { position + 1 } else { position };
+        let next_valid = find_valid_batch(&*file, from, len, end).context("read", &path)?;
         let mut is_followed = next_valid.is_some();
         for base in later {
             if is_followed {
@@ -320,14 +413,15 @@ impl Recovery<'_> {
         }
 
         self.remove_segments_from_end(later);
-        self.repair_actions.push(RepairAction::Truncate(path.clone(), position));
+        let segment = self.segment_path(source.base);
+        self.repair_actions.push(RepairAction::Truncate(segment, position - source.start));
         self.repair_notes.push(RepairNote::TornTail {
             path,
             position,
             bytes: len - position,
             found: error,
         });
-        Ok(false)
+        Ok(())
     }
 
     /// Removes segments from the end, so a crash leaves no gap.

@@ -124,6 +124,32 @@ pub(crate) fn find_valid_batch(
     Ok(None)
 }
 
+/// The position and the offset of the first batch with which a log can start after the damage
+/// that has ended the `failed` scan. `snapshot` is the log's latest snapshot.
+pub(crate) fn find_batch_after_damage(
+    file: &dyn VfsFile,
+    len: u64,
+    failed: &ScanResult,
+    snapshot: OffsetAndEpoch,
+) -> io::Result<Option<(u64, Offset)>> {
+    let mut from = failed.position;
+    while let Some(position) = find_valid_batch(file, from, len, failed.end.offset)? {
+        let bytes = read_chunk(file, position, BATCH_HEADER_BYTES as u64)?;
+
+        // The checksum covers neither the offset nor the epoch. So the batch that has ended the
+        // scan is suspect, unless the snapshot shows that the batch before it has a wrong epoch.
+        if let Some(header) = parse_plausible_header(&bytes, failed.end.offset) {
+            let follows_snapshot =
+                header.base_offset == failed.end.offset && header.check_continues(snapshot).is_ok();
+            if position > failed.position || follows_snapshot {
+                return Ok(Some((position, header.base_offset)));
+            }
+        }
+        from = position + 1;
+    }
+    Ok(None)
+}
+
 /// Parses a header if it can be that of a batch of the log.
 fn parse_plausible_header(bytes: &[u8], min_offset: Offset) -> Option<BatchHeader> {
     const MAGIC_OFFSET: usize = 16;

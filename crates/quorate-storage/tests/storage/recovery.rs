@@ -4,13 +4,13 @@
 use std::path::Path;
 
 use crate::common::*;
-use quorate_storage::vfs::{MemVfs, OpenMode, Vfs};
+use quorate_storage::vfs::{Crash, MemVfs, OpenMode, Vfs};
 use quorate_storage::{
     FormatSpec, LogConfig, MetaProperties, MetadataLog, ParseError, QuorumState, RecoveredVote,
     RepairNote, StorageError, VoteLoss, format,
 };
 use quorate_types::{
-    DirectoryId, Epoch, KRaftVersion, NodeId, Offset, OffsetAndEpoch, Uuid, VoterSet, WallTime,
+    DirectoryId, Epoch, KRaftVersion, NodeId, Offset, OffsetAndEpoch, Rng, Uuid, VoterSet, WallTime,
 };
 
 /// A disk with a closed log and a vote.
@@ -119,7 +119,7 @@ fn a_corrupt_batch_before_valid_ones_is_an_error() {
                 .contains(&format!("00000000000000000000.log is corrupt at position {position} ("))
         };
         assert!(positions.step_by(size).any(is_reported), "byte {at}: {message}");
-        assert!(message.contains("format it, and let the node join the quorum again"), "{message}");
+        assert!(message.contains("if a majority of the voters is intact"), "{message}");
     }
 }
 
@@ -212,6 +212,83 @@ fn damage_before_a_snapshot_is_repaired() {
     assert_eq!(recovered.log_start, Offset(2));
     let text = recovered.notes[0].to_string();
     assert!(text.contains("00000000000000000001.log: the log is damaged (the checksum"), "{text}");
+}
+
+/// One segment with ten batches, and a snapshot that ends at this offset.
+fn disk_with_snapshot_at(end: i64) -> MemVfs {
+    let disk = disk_with_log(10, u64::MAX);
+    let name = format!("{end:020}-0000000003.checkpoint");
+    write_file(&disk, &log_path(&name), &snapshot_content(3, None));
+    disk
+}
+
+/// Checks that the log has exactly the original batches from the snapshot at `snapshot` to `end`.
+#[track_caller]
+fn assert_has_tail(disk: &MemVfs, snapshot: i64, end: i64) {
+    let recovered = recover(disk);
+    assert!(recovered.log_start <= Offset(snapshot), "{recovered:?}");
+    assert_eq!(recovered.end, Offset(end), "{recovered:?}");
+
+    let (log, _) = open_log(disk).unwrap();
+    let expected: Vec<_> = (recovered.log_start.0..end).map(|base| batch(base, 3, 1)).collect();
+    assert_eq!(concat_batches(&read_all_batches(&log.reader())), expected.concat());
+}
+
+#[test]
+fn any_flipped_bit_before_the_snapshot_costs_no_record_after_it() {
+    let size = batch(0, 3, 1).len();
+    for (damaged, snapshot) in [(0, 6), (2, 6), (5, 6), (2, 10), (9, 10)] {
+        for bit in 0..8 * size {
+            let disk = disk_with_snapshot_at(snapshot);
+            let mut bytes = read_file(&disk, &segment_path(0));
+            bytes[damaged * size + bit / 8] ^= 1 << (bit % 8);
+            write_file(&disk, &segment_path(0), &bytes);
+
+            // Nothing reveals a lower epoch in the log's first batch.
+            if damaged == 0 && bit / 8 == 15 && bit % 8 < 2 {
+                continue;
+            }
+            assert_has_tail(&disk, snapshot, 10);
+        }
+    }
+}
+
+#[test]
+fn covered_damage_is_repaired_together_with_more_of_it_and_with_a_torn_write() {
+    let size = batch(0, 3, 1).len();
+    let disk = disk_with_snapshot_at(6);
+    flip_bit(&disk, &segment_path(0), size + 70);
+    flip_bit(&disk, &segment_path(0), 4 * size + 70);
+    append_bytes(&disk, &segment_path(0), &batch(10, 3, 1)[..30]);
+    assert_has_tail(&disk, 6, 10);
+}
+
+#[test]
+fn damage_after_the_snapshot_is_an_error_also_behind_covered_damage() {
+    let size = batch(0, 3, 1).len();
+    for damaged in [&[6][..], &[8], &[5, 6], &[1, 7]] {
+        let disk = disk_with_snapshot_at(6);
+        damaged.iter().for_each(|index| flip_bit(&disk, &segment_path(0), index * size + 70));
+
+        let error = open_error(&disk);
+        for part in ["if a majority of the voters is intact", "truncate -s", "no controller may"] {
+            assert!(error.contains(part), "{error}");
+        }
+    }
+}
+
+#[test]
+fn an_interrupted_repair_of_covered_damage_loses_nothing() {
+    for successful in 0..8 {
+        for seed in 0..16 {
+            let disk = disk_with_snapshot_at(6);
+            flip_bit(&disk, &segment_path(0), 70);
+            disk.fail_syncs(successful, u64::MAX);
+            drop(open_log(&disk));
+            disk.crash(Crash::Torn(&mut Rng::new(seed)));
+            assert_has_tail(&disk, 6, 10);
+        }
+    }
 }
 
 #[test]

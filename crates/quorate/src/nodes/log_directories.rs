@@ -5,7 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_runtime::{DirectoryError, StartError};
+use quorate_metadata::directory::StoredMetadata;
+use quorate_runtime::{DirectoryError, LogDirectory, StartError};
 use quorate_storage::vfs::{LockGuard, OsVfs, Vfs};
 use quorate_storage::{MetaProperties, StorageError, file_names};
 use quorate_types::{DirectoryId, NodeId};
@@ -20,7 +21,7 @@ pub(crate) struct CheckedDirectories {
     pub(crate) online: Vec<(DirectoryId, PathBuf)>,
     /// The errors of the others.
     pub(crate) offline: Vec<StorageError>,
-    /// Those whose `meta.properties` has no `directory.id`, which cannot hold replicas.
+    /// Those whose `meta.properties` has no `directory.id`, as Kafka wrote it before 3.7.
     pub(crate) without_id: Vec<PathBuf>,
 }
 
@@ -74,6 +75,34 @@ pub(crate) fn check_log_directories(
 }
 
 impl CheckedDirectories {
+    /// Checks that the broker has not registered the directories [without an id](Self::without_id)
+    /// under an id. With a new id, their replicas would be presumed empty.
+    pub(super) fn check_ids_can_be_added(
+        &self,
+        node: NodeId,
+        metadata_log_dir: &Path,
+    ) -> Result<(), StartError> {
+        let Some(path) = self.without_id.first() else {
+            return Ok(());
+        };
+        let image = match StoredMetadata::read(&OsVfs, metadata_log_dir) {
+            Ok(stored) => stored.image,
+            Err(StorageError::NoLog { .. }) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        };
+
+        let registered =
+            image.broker(node).into_iter().flat_map(|broker| broker.directories.iter());
+        let is_missing = |id: &DirectoryId| self.online.iter().all(|(found, _)| found != id);
+        let known: Vec<DirectoryId> = registered.copied().filter(is_missing).collect();
+        if !known.is_empty() {
+            return Err(StartError::NoDirectoryId { path: path.display().to_string(), known });
+        }
+        self.without_id
+            .iter()
+            .try_for_each(|path| LogDirectory::check_id_can_be_added(&OsVfs, path, node))
+    }
+
     /// Locks the online directories other than `except`. As in Kafka, one that another process uses
     /// is an error, and one with an I/O error, such as a read-only disk, goes offline. It is an
     /// error too if none stays online.

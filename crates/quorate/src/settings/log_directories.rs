@@ -124,8 +124,8 @@ fn choose_cluster_id(
 pub(super) fn read_cluster_id(directory: &Path) -> Result<String, SettingsError> {
     read_meta_properties(directory)?.cluster_id.ok_or_else(|| {
         SettingsError::new(format!(
-            "{}/meta.properties contains no cluster.id; restore the file, or empty the directory, \
-             format it, and let the node join the quorum again",
+            "{}/meta.properties contains no cluster.id; restore the file, or add the line \
+             cluster.id=… from the file of another node",
             directory.display()
         ))
     })

@@ -341,10 +341,15 @@ impl BrokerSpec {
 
         let metadata = &self.metadata_log_dir;
         let all = &self.log_dirs;
-        let checked = check_log_directories(self.node, &self.cluster_id, metadata, all)?;
-        if let Some(path) = checked.without_id.first() {
-            return Err(StartError::NoDirectoryId { path: path.display().to_string() });
+        let mut checked = check_log_directories(self.node, &self.cluster_id, metadata, all)?;
+        if !checked.without_id.is_empty() {
+            checked.check_ids_can_be_added(self.node, metadata)?;
+            for path in &checked.without_id {
+                LogDirectory::add_id(&OsVfs, path, &self.cluster_id, self.node)?;
+            }
+            checked = check_log_directories(self.node, &self.cluster_id, metadata, all)?;
         }
+
         for error in &checked.offline {
             tracing::error!("broker {}: a directory stays offline: {error}", self.node);
         }

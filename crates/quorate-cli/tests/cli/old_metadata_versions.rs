@@ -1,0 +1,123 @@
+//! Many clusters never raise their `metadata.version`, and their files are from before Kafka 3.7.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use quorate::BrokerSpec;
+use quorate::types::NodeId;
+use quorate_test_support::DatalessBroker;
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+
+use crate::data_dir::DataDir;
+use crate::process::{CommandLine, Process, free_port, run_quorate};
+use crate::process_cluster::{CLUSTER_ID, controller_properties};
+
+/// The oldest version, and the last one without directory ids.
+const OLD_VERSIONS: [&str; 2] = ["3.3-IV3", "3.7-IV1"];
+
+/// One controller of a static quorum.
+struct OldCluster {
+    _controller: Process,
+    directory: TempDir,
+    port: u16,
+    runtime: Runtime,
+}
+
+impl CommandLine for OldCluster {
+    fn directory(&self) -> &Path {
+        self.directory.path()
+    }
+
+    fn controller_address(&self) -> String {
+        format!("localhost:{}", self.port)
+    }
+}
+
+impl OldCluster {
+    fn start(version: &str) -> OldCluster {
+        let (directory, port) = (TempDir::new().unwrap(), free_port());
+        let voters = format!("controller.quorum.voters=1@localhost:{port}\n");
+        fs::write(directory.path().join("c.properties"), controller_properties(1, port) + &voters)
+            .unwrap();
+        let format =
+            ["format", "-c", "c.properties", "-t", CLUSTER_ID, "--release-version", version];
+        assert!(run_quorate(directory.path(), &format).status.success());
+
+        let controller = Process::start(directory.path(), "c.properties", &[]);
+        assert!(controller.wait_for_log("active controller"), "{}", controller.log());
+        OldCluster { _controller: controller, directory, port, runtime: Runtime::new().unwrap() }
+    }
+
+    fn log_dirs(&self, id: i32, count: usize) -> Vec<PathBuf> {
+        (0..count).map(|index| self.directory().join(format!("broker-{id}-{index}"))).collect()
+    }
+
+    fn start_broker(&self, id: i32, directory_count: usize) -> Result<DatalessBroker, String> {
+        let log_dirs = self.log_dirs(id, directory_count);
+        let address = self.controller_address();
+        let mut spec = BrokerSpec::new(NodeId(id), log_dirs[0].clone(), &address).unwrap();
+        spec.log_dirs = log_dirs;
+        self.runtime.block_on(DatalessBroker::start(spec)).map_err(|error| error.to_string())
+    }
+}
+
+#[test]
+fn the_commands_that_read_the_metadata_work() {
+    for version in OLD_VERSIONS {
+        let cluster = OldCluster::start(version);
+        let _broker = cluster.start_broker(4, 1).unwrap();
+
+        for command in [
+            "topics create t -p 1 -r 1",
+            "topics list",
+            "topics describe t",
+            "topics elect",
+            "brokers list",
+            "features list",
+            "health",
+            "backup --output backup",
+            "topics delete t",
+        ] {
+            let (code, text) = cluster.run(command);
+            assert_eq!(code, 0, "{command} at {version}: {text}");
+        }
+        assert_eq!(cluster.run_locally("recover --rehearse --from backup").0, 0);
+
+        let (_, status) = cluster.run("quorum status");
+        assert!(status.contains(CLUSTER_ID), "{status}");
+    }
+}
+
+#[test]
+fn a_broker_with_two_directories_is_refused_with_the_version_that_it_needs() {
+    for version in OLD_VERSIONS {
+        let error = OldCluster::start(version).start_broker(4, 2).err().unwrap();
+        assert!(error.contains("several log.dirs need metadata.version 3.7-IV2"), "{error}");
+    }
+}
+
+#[test]
+fn a_broker_adds_a_missing_directory_id_unless_it_has_registered_one() {
+    for (version, directory_count) in [("3.3-IV3", 1), ("3.7-IV1", 1), ("3.7-IV2", 2)] {
+        let cluster = OldCluster::start(version);
+        let broker = cluster.start_broker(4, directory_count).unwrap();
+        cluster.runtime.block_on(broker.shutdown()).unwrap();
+
+        let data = DataDir { dir: cluster.log_dirs(4, directory_count).pop().unwrap() };
+        let properties = || fs::read_to_string(data.file("meta.properties")).unwrap();
+        let original = properties();
+        let line = original.lines().find(|line| line.starts_with("directory.id=")).unwrap();
+        data.set_property("directory.id", "");
+
+        match cluster.start_broker(4, directory_count) {
+            Ok(_) => assert!(version != "3.7-IV2" && properties().contains("directory.id=")),
+            Err(error) => {
+                assert!(
+                    version == "3.7-IV2" && error.contains(&format!("line {line} to")),
+                    "{error}"
+                )
+            }
+        }
+    }
+}
