@@ -462,6 +462,8 @@ pub(super) mod tests {
         #[derive(clap::Parser)]
         struct Command {
             topic: String,
+            #[arg(long)]
+            partition: Option<i32>,
             #[command(flatten)]
             choices: Choices,
         }
