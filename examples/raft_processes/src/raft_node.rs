@@ -242,10 +242,11 @@ impl RaftNode {
         self.run_outputs(&mut observe)?;
 
         // Messages pile up during a sync. If each round took only one of them and synced again, a
-        // slow disk would keep the others waiting until their senders give up. The count is fixed
-        // beforehand, so that a steady stream of messages does not starve the application.
-        for _ in 0..=self.calls.len() + self.raft_requests.len() {
-            let Some(input) = self.next_input()? else { break };
+        // slow disk would keep the others waiting until their senders give up. They are all taken
+        // beforehand, so that later messages starve neither them nor the application.
+        let waiting = 1 + self.calls.len() + self.raft_requests.len();
+        let inputs = iter::from_fn(|| self.next_input().transpose()).take(waiting);
+        for input in inputs.collect::<Result<Vec<_>>>()? {
             let now = self.now();
             self.stored.raft_mut().handle(now, input);
             self.run_outputs(&mut observe)?;
