@@ -59,7 +59,10 @@ async fn recover(test: &mut Test) -> Result<String> {
     })
     .await?;
 
-    processes.wait_for_line(1, "3 voters").await?;
+    // The cluster survives the loss of its leader only if the others know all three voters too.
+    for id in VOTERS {
+        processes.wait_for_line(id, "3 voters").await?;
+    }
     VOTERS.into_iter().map(|id| processes.log(id)).collect()
 }
 
