@@ -14,7 +14,7 @@
 //!    may hold an outdated copy, and then the later log is right. Or it holds the rescued log, and
 //!    the later log is an abandoned branch (Raft, figure 8). Only the operator can know.
 //! 7. **No partition is emptied without an option.** Unregistered brokers are given up, unless only
-//!    empty replicas would remain.
+//!    empty replicas would remain, and the partition may have had records.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -106,14 +106,20 @@ impl ComparedPartition {
         !is_empty || !self.replicas.iter().any(Replica::is_running_and_unread)
     }
 
-    /// Whether all replicas on registered brokers are empty (rule 7). A new replica whose log is
-    /// unread counts as empty.
-    fn has_only_empty_replicas(&self) -> bool {
-        let mut registered = self.replicas.iter().filter(|replica| !replica.is_unregistered());
-        registered.all(|replica| match &replica.log {
+    /// Whether an election would empty the partition, as far as the logs show (rule 7). A new
+    /// replica whose log is unread counts as empty.
+    fn would_be_emptied(&self) -> bool {
+        let registered = self.replicas.iter().filter(|replica| !replica.is_unregistered());
+        let is_new =
+            |replica: &Replica| replica.state.is_being_added || replica.state.is_presumed_empty;
+        let are_all_empty = registered.clone().all(|replica| match &replica.log {
             Ok(log) => log.end() == Offset::ZERO,
-            Err(_) => replica.state.is_being_added || replica.state.is_presumed_empty,
-        })
+            Err(_) => is_new(replica),
+        });
+
+        // As for the controller, a second old replica without records suggests that the partition
+        // has never had any.
+        are_all_empty && registered.filter(|replica| !is_new(replica)).count() < 2
     }
 }
 
@@ -343,7 +349,7 @@ impl Choices {
         partition: &'a ComparedPartition,
     ) -> impl Iterator<Item = &'a Replica> {
         let gives_up_all = self.empties(partition);
-        let gives_up_unregistered = !partition.has_only_empty_replicas();
+        let gives_up_unregistered = !partition.would_be_emptied();
         let is_given_up = move |replica: &Replica| {
             gives_up_all
                 || self.give_up.contains(&replica.id())
@@ -449,6 +455,8 @@ pub(super) mod tests {
             ([Unregistered, Unregistered, Rescued(0, &[])], Some((3, false))),
             ([Unregistered, Unregistered, Rescued(0, &[(0, 10)])], Some((3, true))),
             ([Unregistered, Unregistered, EMPTY], Some((3, false))),
+            ([Unregistered, Rescued(0, &[]), EMPTY], Some((2, false))),
+            ([Unregistered, EMPTY, EMPTY], Some((2, true))),
             // A sick broker has reported its log.
             ([LONG, Sick(0, &[(0, 20)]), SHORT], Some((1, true))),
             ([LONG, Sick(0, &[(0, 30)]), SHORT], Some((1, false))),
