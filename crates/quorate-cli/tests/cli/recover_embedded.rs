@@ -269,7 +269,9 @@ fn a_recovery_switches_the_repair_off_although_the_program_configures_it() {
     program.remove(&["data-1", "data-2", "data-3"]);
 
     let output = program.recover(1, &["backup"]);
-    assert!(output.contains(&format!("run `quorate configs --cluster --set {set}`")), "{output}");
+    let command =
+        format!("quorate configs --cluster --set {set} --bootstrap-controller localhost:");
+    assert!(output.contains(&command), "{output}");
     let controller = program.wait_for(start()).unwrap().unwrap();
     let _worker = program.start_worker("worker");
     program.create("later");
