@@ -251,6 +251,13 @@ class RecoverySuite:
             for broker in self.brokers.values():
                 self.run("copy-broker", broker)
 
+            # The end of the controller's log is cut off as if it were damaged. The brokers have those records too.
+            saved = self.runbook.home / f"saved-{self.disasters}" / "controller-2" / "__cluster_metadata-0"
+            segment = max(path for path in saved.glob("*.log") if path.stat().st_size > 0)
+            position = segment.stat().st_size - 1
+            self.run("cut", self.nodes[2], SEGMENT=segment.name, POSITION=position)
+            check(max(saved.glob("*.log")) == segment and segment.stat().st_size == position, "the log was not cut")
+
             # No disaster needs an election, and one on a slow machine would interrupt a change of the voters.
             self.quorum.controller_entries = {"controller.quorum.fetch.timeout.ms": 6000}
             for node_id, node in list(self.nodes.items()):
