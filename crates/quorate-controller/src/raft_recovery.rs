@@ -16,6 +16,7 @@ use quorate_raft::{
 use quorate_types::{NodeId, Offset, RecoveryPoint, Rng, WallTime};
 
 use crate::records::fence_broker_record;
+use crate::replication::node_ids_to_wire;
 
 type Cause = Box<dyn Error + Send + Sync>;
 
@@ -160,10 +161,10 @@ fn fence_all_brokers(source: &MetadataImage, recovery: &mut ImageRecovery) -> Re
         recovery.apply(fence_broker_record(broker.id, broker.epoch).data)?;
     }
 
-    let to_wire = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<_>>();
     for topic in source.topics().iter().filter(|topic| !topic.is_single_owner()) {
         for (index, partition) in topic.partitions().filter(|(_, known)| !known.isr.is_empty()) {
-            let mut eligible = [to_wire(&partition.isr), to_wire(&partition.elr)].concat();
+            let mut eligible =
+                [node_ids_to_wire(&partition.isr), node_ids_to_wire(&partition.elr)].concat();
             eligible.sort_unstable();
             recovery.apply(PartitionChangeRecord {
                 topic_id: topic.id().0,

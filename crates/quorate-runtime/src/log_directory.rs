@@ -3,11 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_node::startup::conflicting_directory_id;
 use quorate_storage::vfs::Vfs;
 use quorate_storage::{
     FormatSpec, LogConfig, MetaProperties, MetadataLog, RecoveredState, StorageError, format,
 };
-use quorate_types::{ControlRecord, DirectoryId, NodeId};
+use quorate_types::{DirectoryId, NodeId, ReplicaKey};
 
 use crate::{Clock, StartError, os_seeded_rng};
 
@@ -85,12 +86,7 @@ impl LogDirectory {
         node: NodeId,
     ) -> Result<(), StartError> {
         let state = MetadataLog::verify(vfs, path)?;
-        let voters = state.control.iter().rev().find_map(|(_, record)| match record {
-            ControlRecord::Voters(voters) => Some(voters),
-            _ => None,
-        });
-
-        match voters.and_then(|voters| voters.get(node)?.directory) {
+        match conflicting_directory_id(&state, ReplicaKey::new(node, None)) {
             Some(id) => {
                 Err(StartError::NoDirectoryId { path: path.display().to_string(), known: vec![id] })
             }

@@ -471,7 +471,7 @@ pub(super) fn unchanged_record(id: PartitionId) -> PartitionChangeRecord {
 }
 
 /// Node ids as records hold them.
-pub(super) fn node_ids_to_wire(nodes: &[NodeId]) -> Vec<i32> {
+pub(crate) fn node_ids_to_wire(nodes: &[NodeId]) -> Vec<i32> {
     nodes.iter().map(|node| node.0).collect()
 }
 

@@ -69,6 +69,8 @@ mod unclean_recovery;
 
 pub(crate) use assignment_senders::AssignmentSenders;
 pub(crate) use change_builder::awaited_replicas;
+#[cfg(feature = "raft")]
+pub(crate) use change_builder::node_ids_to_wire;
 pub(crate) use create_partitions::count_new_partitions;
 pub(crate) use elect_leaders::elect_leaders_error_response;
 pub(crate) use leader_and_isr::{IsrRemovalCursor, IsrRemovalReason};

@@ -79,6 +79,7 @@ fn choose_cluster_id(
             | Err(ObserverError::Client(ClientError::OtherCluster { found: Some(reported), .. })),
         ) if configured != reported => Err(StartError::WrongCluster { node, configured, reported }),
         (_, Ok(reported)) => Ok(reported),
+
         // ClusterAction alone does not allow the question.
         (Some(configured), Err(ObserverError::ClusterId { .. })) => Ok(configured),
         (None, Err(ObserverError::ClusterId { address, error })) => {
@@ -90,6 +91,7 @@ fn choose_cluster_id(
             let reason = format!("{address} does not return the cluster's id ({error}); {advice}");
             Err(StartError::Rejected(reason.into()))
         }
+
         (_, Err(ObserverError::Start(error))) => Err(error),
         (
             _,
