@@ -6,7 +6,9 @@
 #![allow(clippy::disallowed_methods)] // The helpers wait.
 
 mod dataless_broker;
+mod ports;
 mod tcp_quorum;
 
 pub use dataless_broker::DatalessBroker;
+pub use ports::{PortRange, bind_free_port, free_port};
 pub use tcp_quorum::*;

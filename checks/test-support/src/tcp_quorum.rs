@@ -1,10 +1,9 @@
 //! A cluster of controllers on loopback sockets, with files on the real disk or in memory.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -23,22 +22,12 @@ use quorate_node::events::NodeEvent;
 use quorate_runtime::{Clock, Limits, NodeError, StartError, os_seeded_rng};
 use tokio::runtime::Runtime;
 
-use crate::DatalessBroker;
+use crate::{DatalessBroker, bind_free_port};
 
 /// The cluster id of every [`TcpQuorum`].
 pub const CLUSTER_ID: &str = "a-cluster";
 /// How long anything may take.
 pub const TIMEOUT: Duration = Duration::from_secs(15);
-
-/// A listener on a free port below the range of outgoing connections, so it can be bound again once
-/// it is closed.
-pub fn bind_free_port() -> TcpListener {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let start = 14_000 + u16::try_from(std::process::id() % 900).unwrap() * 20;
-    std::iter::repeat_with(|| start + NEXT.fetch_add(1, Ordering::Relaxed) % 1000)
-        .find_map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok())
-        .unwrap()
-}
 
 /// The identity and address of a controller.
 #[derive(Clone)]

@@ -14,13 +14,14 @@ use quorate::metadata::{Partition, PartitionId};
 use quorate::routing::Routes;
 use quorate::storage::vfs::{OsVfs, Vfs};
 use quorate::types::{NodeId, Offset};
+use quorate_test_support::PortRange;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::store::log::{Record, decode};
 use self::store::protocol::{MAX_BLOB_BYTES, Peers};
 use self::store::router::Router;
-use crate::common::{ChildGuard, TIMEOUT, free_base_port, program, signal};
+use crate::common::{ChildGuard, TIMEOUT, program, signal};
 
 #[allow(dead_code, reason = "only its tests and its router run here")]
 #[path = "../../blob_store/main.rs"]
@@ -32,13 +33,16 @@ const HDD: i32 = 15;
 /// A node with an SSD that joins the nodes 11 to 14.
 const FIFTH: i32 = 16;
 
+/// The data nodes have the ids 11 to 17.
+const NODE_COUNT: u16 = 7;
+
 type Acknowledged = Arc<Mutex<Vec<(PartitionId, Offset, Bytes)>>>;
 
 /// The controllers 1 to 3, and data nodes from 11 on.
 struct Processes {
     directory: tempfile::TempDir,
     controllers: String,
-    first_node_port: u16,
+    node_ports: PortRange,
     running: BTreeMap<i32, ChildGuard>,
     /// Whether each sync of a data node takes 5 ms, and is listed in a file.
     has_slow_syncs: bool,
@@ -51,11 +55,11 @@ struct Processes {
 
 impl Processes {
     fn new() -> Processes {
-        let port = free_base_port();
+        let controller_ports = PortRange::reserve(3);
         Processes {
             directory: tempfile::tempdir().unwrap(),
-            controllers: [0, 1, 2].map(|index| format!("127.0.0.1:{}", port + index)).join(","),
-            first_node_port: free_base_port(),
+            controllers: [0, 1, 2].map(|index| controller_ports.address(index)).join(","),
+            node_ports: PortRange::reserve(NODE_COUNT),
             running: BTreeMap::new(),
             has_slow_syncs: false,
             max_open_files: None,
@@ -86,7 +90,7 @@ impl Processes {
             .args(["--controllers", &self.controllers, role, &id.to_string()])
             .arg(self.path(id));
         if role == "node" {
-            command.arg(format!("127.0.0.1:{}", self.first_node_port + id as u16 - 11));
+            command.arg(self.node_ports.address(id as u16 - 11));
             command.arg(if id == HDD && self.racks.is_empty() { "hdd" } else { "ssd" });
             command.args(self.racks.get(&id).into_iter().flat_map(|rack| ["--rack", rack]));
             command.args(["--capacity", &self.capacity.to_string()]);
@@ -646,7 +650,7 @@ async fn idle_partitions_need_no_connections_and_delay_no_put() {
 
     // The remote port, followed by the state "established".
     let sockets = fs::read_to_string("/proc/net/tcp").unwrap();
-    let to_node = |index| format!(":{:04X} 01 ", processes.first_node_port + index);
+    let to_node = |index| format!(":{:04X} 01 ", processes.node_ports.port(index));
     let connections: usize = (0..3).map(|index| sockets.matches(&to_node(index)).count()).sum();
     println!("5,000 idle partitions: {connections} connections, {percent:.1} % of a core");
 

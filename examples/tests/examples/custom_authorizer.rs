@@ -12,9 +12,10 @@ use quorate_client::ConnectionConfig;
 use quorate_client::blocking::Connection;
 use quorate_protocol::messages::create_acls::AclCreation;
 use quorate_protocol::messages::{CreateAclsRequest, DeleteTopicsRequest, delete_topics};
+use quorate_test_support::free_port;
 use quorate_types::ErrorCode;
 
-use crate::common::{ChildGuard, TIMEOUT, free_base_port, program};
+use crate::common::{ChildGuard, TIMEOUT, program};
 
 /// Starts a controller whose file has no `authorizer.class.name`.
 fn start_controller(directory: &Path, port: u16) -> ChildGuard {
@@ -74,7 +75,7 @@ fn can_delete(client: &Connection, topic: &str) -> bool {
 #[test]
 fn a_team_owns_its_topics_and_needs_an_acl_for_others() {
     let data = tempfile::tempdir().unwrap();
-    let port = free_base_port();
+    let port = free_port();
     let _controller = start_controller(data.path(), port);
     let [admin, shop] = ["admin", "shop"].map(|user| log_in(port, user));
 

@@ -17,10 +17,10 @@ use quorate_client::blocking::Connection;
 use quorate_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
 use quorate_protocol::messages::metadata::MetadataRequestTopic;
 use quorate_protocol::messages::{MetadataRequest, MetadataResponse};
-use quorate_test_support::DatalessBroker;
+use quorate_test_support::{DatalessBroker, free_port};
 use quorate_types::{Address, Endpoint, ErrorCode, NodeId};
 
-use crate::common::{ChildGuard, TIMEOUT, connect, free_base_port, program, send_create_topic};
+use crate::common::{ChildGuard, TIMEOUT, connect, program, send_create_topic};
 
 const CLUSTER_ID: &str = "mTGiFOYvQA-l7MVmesF4UQ";
 
@@ -88,7 +88,7 @@ fn wait_for_metadata(
 #[test]
 fn the_placer_and_the_policy_decide_about_new_topics() {
     let data = tempfile::tempdir().unwrap();
-    let port = free_base_port();
+    let port = free_port();
     let _controller = start_controller(data.path(), port);
     let tokio =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();

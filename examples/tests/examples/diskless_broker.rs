@@ -11,9 +11,10 @@ use std::process::{Child, Command, Stdio};
 
 use quorate::protocol::batch::UserBatch;
 use quorate::types::{LeaderEpoch, Offset, WallTime};
+use quorate_test_support::PortRange;
 
 use self::shared_log::SharedLog;
-use crate::common::{free_base_port, program};
+use crate::common::program;
 
 /// A process, which is killed when this is dropped.
 struct Process(Child);
@@ -55,10 +56,11 @@ fn kcat_reads_all_records_after_one_owner_is_killed_and_the_next_has_left() {
         return eprintln!("skipped: kcat is not installed");
     }
     let directory = tempfile::tempdir().unwrap();
-    let base = free_base_port();
-    let start = |arguments: &str| Process::start(directory.path(), base, arguments);
-    let start_broker = |n: u16| start(&format!("broker {} bucket", base + n)).wait_until_ready();
-    let kcat = |n: u16| format!("kcat -b 127.0.0.1:{} -t orders", base + n);
+    let ports = PortRange::reserve(4);
+    let start = |arguments: &str| Process::start(directory.path(), ports.port(0), arguments);
+    let start_broker =
+        |n: u16| start(&format!("broker {} bucket", ports.port(n))).wait_until_ready();
+    let kcat = |n: u16| format!("kcat -b {} -t orders", ports.address(n));
 
     let _controller = start("controller controller");
     let first = start_broker(1);

@@ -10,15 +10,17 @@ use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use crate::common::{ChildGuard, free_base_port, program};
+use quorate_test_support::PortRange;
+
+use crate::common::{ChildGuard, program};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The default ports belong to the example, which may be running.
-static BASE_PORT: LazyLock<u16> = LazyLock::new(free_base_port);
+static PORTS: LazyLock<PortRange> = LazyLock::new(|| PortRange::reserve(6));
 
 fn command() -> Command {
-    let address = |index| format!("localhost:{}", *BASE_PORT + index);
+    let address = |index| format!("localhost:{}", PORTS.port(index));
     let peers = [1, 2, 3].map(|id| format!("{id}@{}", address(2 + id)));
 
     let mut command = Command::new(program("lock_service"));

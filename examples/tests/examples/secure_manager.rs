@@ -5,7 +5,9 @@ use std::fs::{self, File};
 use std::process::{Child, Command, Output};
 use std::time::{Duration, Instant};
 
-use crate::common::{free_base_port, program};
+use quorate_test_support::PortRange;
+
+use crate::common::program;
 
 const GUIDE: &str = include_str!("../../../docs/permissions.md");
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,8 +28,8 @@ struct Deployment {
 
 impl Deployment {
     fn new() -> Deployment {
-        let base = free_base_port();
-        let controllers = [0, 1, 2].map(|index| format!("127.0.0.1:{}", base + index)).join(",");
+        let ports = PortRange::reserve(3);
+        let controllers = [0, 1, 2].map(|index| ports.address(index)).join(",");
         Deployment { children: Vec::new(), controllers, directory: tempfile::tempdir().unwrap() }
     }
 
@@ -158,12 +160,20 @@ fn a_data_node_runs_with_the_permission_of_its_own_id() {
 
     // The guide's commands run on free ports.
     let first_controller = deployment.controllers.split(',').next().unwrap().to_owned();
-    let node_address = format!("127.0.0.1:$(({} + $id - 11))", free_base_port());
+    let node_ports = PortRange::reserve(4);
     let adapt = |line: &str| {
         line.replace("blob_store --key", "$STORE --controllers $CONTROLLERS --key")
             .replace("blob_store acls", "$STORE acls")
             .replace("127.0.0.1:7301", &first_controller)
-            .replace("127.0.0.1:73$id", &node_address)
+    };
+    let with_id = |command: &str, id: u16| {
+        let command = command.replace("$id", &id.to_string());
+        match id.checked_sub(11) {
+            Some(index) => {
+                command.replace(&format!("127.0.0.1:73{id}"), &node_ports.address(index))
+            }
+            None => command,
+        }
     };
 
     let mut variables = String::new();
@@ -172,7 +182,9 @@ fn a_data_node_runs_with_the_permission_of_its_own_id() {
         let started = line.strip_prefix("for id in ").and_then(|rest| rest.strip_suffix(" & done"));
         match started.and_then(|rest| rest.split_once("; do ")) {
             Some((ids, command)) => {
-                ids.split(' ').for_each(|id| deployment.start(&command.replace("$id", id)));
+                for id in ids.split(' ') {
+                    deployment.start(&with_id(command, id.parse().unwrap()));
+                }
             }
             None if line.starts_with("allow=") => variables = line,
             None => deployment.assert_succeeds(&format!("{variables}\n{line}")),
@@ -187,8 +199,8 @@ fn a_data_node_runs_with_the_permission_of_its_own_id() {
 
     let denied = "CLUSTER_AUTHORIZATION_FAILED";
     deployment.assert_fails(&adapt("blob_store --key tls/node-11.pem create stolen"), denied);
-    let node = "blob_store --key tls/node-11.pem node 14 data/14 127.0.0.1:73$id ssd";
-    deployment.start(&adapt(node).replace("$id", "14"));
+    let node = "blob_store --key tls/node-11.pem node $id data/$id 127.0.0.1:73$id ssd";
+    deployment.start(&with_id(&adapt(node), 14));
     deployment.wait_for_output("Write on the topic quorate:broker:ID");
     assert!(!deployment.output().contains("broker 14 registered"));
 }

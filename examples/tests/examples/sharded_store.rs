@@ -23,6 +23,7 @@ use quorate::types::TopicId;
 use quorate_examples::sharded_store::{Catalog, Request, Storage, Store, StoreOptions};
 use quorate_sim::RunOptions;
 use quorate_sim::kafka::shards::{ShardWorkload, SimulatedWorker, WorkerContext, run};
+use quorate_test_support::PortRange;
 use tempfile::TempDir;
 use tokio::time::sleep;
 
@@ -198,13 +199,13 @@ impl Drop for Process {
 
 struct StoreDeployment {
     directory: TempDir,
-    base_port: u16,
+    ports: PortRange,
 }
 
 impl StoreDeployment {
     /// The first three are those of the controllers.
     fn address(&self, number: u16) -> String {
-        format!("127.0.0.1:{}", self.base_port + number)
+        self.ports.address(number)
     }
 
     fn command(&self, args: &[&str]) -> Command {
@@ -273,10 +274,7 @@ fn receive(socket: &TcpStream) -> String {
 
 #[test]
 fn values_outlive_a_worker_that_leaves_and_a_frozen_one_serves_no_stale_value() {
-    let site = StoreDeployment {
-        directory: TempDir::new().unwrap(),
-        base_port: crate::common::free_base_port(),
-    };
+    let site = StoreDeployment { directory: TempDir::new().unwrap(), ports: PortRange::reserve(6) };
     let _controllers = site.start_controllers("c", &["--bootstrap"]);
     let [a, b, c] = [3, 4, 5].map(|number| site.address(number));
 
@@ -347,10 +345,7 @@ fn files_in(directory: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn without_controllers_a_worker_serves_only_while_the_file_shows_its_fence() {
-    let site = StoreDeployment {
-        directory: TempDir::new().unwrap(),
-        base_port: crate::common::free_base_port(),
-    };
+    let site = StoreDeployment { directory: TempDir::new().unwrap(), ports: PortRange::reserve(6) };
     let controllers = site.start_controllers("c", &["--bootstrap"]);
     let _worker = site.start(&["worker", &site.address(3), "shared"]);
     site.run(&["create", "users", "5"]);
@@ -390,10 +385,7 @@ fn without_controllers_a_worker_serves_only_while_the_file_shows_its_fence() {
 
 #[test]
 fn one_controller_is_bootstrapped_only_on_request_and_grows_to_three() {
-    let site = StoreDeployment {
-        directory: TempDir::new().unwrap(),
-        base_port: crate::common::free_base_port(),
-    };
+    let site = StoreDeployment { directory: TempDir::new().unwrap(), ports: PortRange::reserve(6) };
     let alone = |args: &[&str]| {
         let mut command = Command::new(crate::common::program("sharded_store"));
         command.current_dir(site.directory.path()).args(args);
@@ -438,10 +430,7 @@ fn one_controller_is_bootstrapped_only_on_request_and_grows_to_three() {
 
 #[test]
 fn a_write_with_the_route_of_a_deleted_store_is_refused() {
-    let site = StoreDeployment {
-        directory: TempDir::new().unwrap(),
-        base_port: crate::common::free_base_port(),
-    };
+    let site = StoreDeployment { directory: TempDir::new().unwrap(), ports: PortRange::reserve(6) };
     let _controllers = site.start_controllers("c", &["--bootstrap"]);
     let _worker = site.start(&["worker", &site.address(3), "shared"]);
     site.run(&["create", "users", "2"]);
@@ -462,10 +451,7 @@ fn a_write_with_the_route_of_a_deleted_store_is_refused() {
 
 #[test]
 fn a_mistyped_directory_or_a_lost_file_is_not_taken_for_a_new_shard() {
-    let site = StoreDeployment {
-        directory: TempDir::new().unwrap(),
-        base_port: crate::common::free_base_port(),
-    };
+    let site = StoreDeployment { directory: TempDir::new().unwrap(), ports: PortRange::reserve(6) };
     let _controllers = site.start_controllers("c", &["--bootstrap"]);
     let first = site.start(&["worker", &site.address(3), "shared"]);
     site.run(&["create", "users", "1"]);
@@ -498,10 +484,7 @@ fn a_mistyped_directory_or_a_lost_file_is_not_taken_for_a_new_shard() {
 
 #[test]
 fn controllers_that_lack_a_store_adopt_it_above_its_fences_unless_it_was_deleted() {
-    let site = StoreDeployment {
-        directory: TempDir::new().unwrap(),
-        base_port: crate::common::free_base_port(),
-    };
+    let site = StoreDeployment { directory: TempDir::new().unwrap(), ports: PortRange::reserve(6) };
     let start = |disks: &str| {
         let controllers = site.start_controllers(disks, &["--bootstrap"]);
         (controllers, site.start(&["worker", &site.address(3), "shared"]))
@@ -543,10 +526,7 @@ fn controllers_that_lack_a_store_adopt_it_above_its_fences_unless_it_was_deleted
 
 #[test]
 fn a_full_shard_refuses_to_grow_also_on_its_next_worker_and_other_shards_are_served() {
-    let site = StoreDeployment {
-        directory: TempDir::new().unwrap(),
-        base_port: crate::common::free_base_port(),
-    };
+    let site = StoreDeployment { directory: TempDir::new().unwrap(), ports: PortRange::reserve(6) };
     let _controllers = site.start_controllers("c", &["--bootstrap"]);
     site.run(&["create", "users", &SHARDS.to_string()]);
 

@@ -2,12 +2,11 @@
 #![allow(clippy::disallowed_methods)] // It waits for processes.
 
 use std::fs::{self, File};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
+pub use quorate_test_support::free_port;
 use serde_json::Value;
 
 /// The maximum time for every wait.
@@ -59,16 +58,6 @@ pub fn wait_until(mut condition: impl FnMut() -> bool) -> bool {
         std::thread::sleep(Duration::from_millis(10));
     }
     true
-}
-
-/// A free port below the range of outgoing connections. No port is returned twice.
-pub fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let start = 12_000 + u16::try_from(std::process::id() % 900).unwrap() * 20;
-    let is_free = |port: &u16| TcpListener::bind(("localhost", *port)).is_ok();
-    std::iter::repeat_with(|| start + NEXT.fetch_add(1, Ordering::Relaxed) % 1000)
-        .find(is_free)
-        .unwrap()
 }
 
 /// A running controller. It is killed when this is dropped.

@@ -4,10 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -17,6 +15,7 @@ use quorate_client::blocking::Connection;
 use quorate_client::{ClientError, ConnectionConfig};
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicResult};
 use quorate_protocol::messages::{CreateTopicsRequest, MetadataRequest};
+use quorate_test_support::PortRange;
 use quorate_types::{ErrorCode, Uuid};
 use serde_json::Value;
 
@@ -42,18 +41,9 @@ pub fn program(name: &str) -> PathBuf {
     program
 }
 
-/// The first of [`PORT_COUNT`] free ports in a row, below the kernel's ephemeral ports.
-///
-/// No range is returned twice, because a test that has killed its processes binds their ports
-/// again.
+/// Reserves the ports of the example cluster, and returns the first.
 pub fn free_base_port() -> u16 {
-    static NEXT_RANGE: AtomicU16 = AtomicU16::new(0);
-    let start = 10_000 + (std::process::id() % 50) as u16 * 300;
-    let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-    (0..1000)
-        .map(|_| start + NEXT_RANGE.fetch_add(1, Ordering::Relaxed) * PORT_COUNT)
-        .find(|base| (*base..base + PORT_COUNT).all(is_free))
-        .expect("six free ports in a row")
+    PortRange::reserve(PORT_COUNT).port(0)
 }
 
 /// A process that is killed when this is dropped.
