@@ -256,10 +256,15 @@ impl Broker {
 
         // At an older version, the controller would keep the replicas of a failed directory as
         // leaders, and a start without that directory would create them again, empty.
-        let features = image.features();
+        //
+        // Only an image with the registration of this process shows the current version. An earlier
+        // image can be a snapshot from before an upgrade.
+        let config = self.lifecycle.config();
+        let is_current =
+            image.broker(config.node_id).is_some_and(|own| own.incarnation == config.incarnation);
         if self.replicas.has_several_directories()
-            && features.has_metadata_version()
-            && !features.metadata_version().has_directories()
+            && is_current
+            && !image.features().metadata_version().has_directories()
         {
             self.lifecycle.stop(ShutdownReason::SeveralDirectoriesUnsupported);
             return self.drive(now);
