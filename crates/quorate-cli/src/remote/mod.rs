@@ -49,6 +49,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The error of a command that needs the leader.
 const NO_LEADER: &str = "no leader was found; `quorate health` says why";
 
+/// The error if the controllers have only ever refused a request as standbys.
+const ONLY_STANDBYS: &str = "no active controller was reached; if there is one, list all \
+    controllers in --bootstrap-controller, because a standby names the active controller only from \
+    metadata.version 3.7-IV0 on, and only to administrators and observers";
+
 const NO_RESULT: &str = "the response lacks a result";
 
 /// The servers to connect to, and how.
@@ -177,7 +182,13 @@ impl ClientArgs {
             && self.connected.get().is_some()
             && error.downcast_ref().is_some_and(ClientError::is_retriable);
         let error = if has_no_leader { anyhow!(NO_LEADER) } else { error };
+        let error = if error.is::<RetriableCode>() { self.explain_standbys(error) } else { error };
         Err(error.context(format!("no response within {} s", self.timeout)))
+    }
+
+    /// Adds the likely cause to the error with which the servers have said that they do not lead.
+    fn explain_standbys(&self, error: anyhow::Error) -> anyhow::Error {
+        if self.uses_controllers() { error.context(ONLY_STANDBYS) } else { error }
     }
 
     /// Describes the cluster and its controllers or brokers.
@@ -225,7 +236,7 @@ impl ClientArgs {
                 Err(anyhow!(error).context(timed_out))
             }
             Err(AdminError::Refused(error)) if is_retriable(error.code) => {
-                Err(anyhow!(error).context(timed_out))
+                Err(self.explain_standbys(anyhow!(error)).context(timed_out))
             }
             result => Ok(result),
         }
@@ -342,10 +353,15 @@ fn first_retriable_error(mut codes: impl Iterator<Item = ErrorCode>) -> ErrorCod
     codes.find(|code| is_retriable(*code)).unwrap_or(ErrorCode::None)
 }
 
+/// An error code that [is retriable](is_retriable).
+#[derive(Debug, thiserror::Error)]
+#[error("the server returned {0}")]
+struct RetriableCode(ErrorCode);
+
 /// Returns an error if the request has to be retried.
 fn reject_retriable_error(code: ErrorCode) -> Result<(), RemoteError> {
     if is_retriable(code) {
-        return Err(RemoteError::Retriable(anyhow!("the server returned {code}")));
+        return Err(RemoteError::Retriable(RetriableCode(code).into()));
     }
     Ok(())
 }

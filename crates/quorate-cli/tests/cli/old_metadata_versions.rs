@@ -10,8 +10,8 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use crate::data_dir::DataDir;
-use crate::process::{CommandLine, Process, free_port, run_quorate};
-use crate::process_cluster::{CLUSTER_ID, controller_properties};
+use crate::process::{CommandLine, Process, free_port, run_quorate, wait_until};
+use crate::process_cluster::{CLUSTER_ID, ProcessCluster, controller_properties};
 
 /// The oldest version, and the last one without directory ids.
 const OLD_VERSIONS: [&str; 2] = ["3.3-IV3", "3.7-IV1"];
@@ -58,6 +58,7 @@ impl OldCluster {
         let address = self.controller_address();
         let mut spec = BrokerSpec::new(NodeId(id), log_dirs[0].clone(), &address).unwrap();
         spec.log_dirs = log_dirs;
+        spec.snapshots.max_bytes_between_snapshots = 1;
         self.runtime.block_on(DatalessBroker::start(spec)).map_err(|error| error.to_string())
     }
 }
@@ -95,6 +96,68 @@ fn a_broker_with_two_directories_is_refused_with_the_version_that_it_needs() {
         let error = OldCluster::start(version).start_broker(4, 2).err().unwrap();
         assert!(error.contains("several log.dirs need metadata.version 3.7-IV2"), "{error}");
     }
+}
+
+#[test]
+fn a_broker_with_two_directories_starts_from_a_snapshot_that_is_older_than_the_upgrade() {
+    let cluster = OldCluster::start("3.7-IV1");
+    let broker = cluster.start_broker(4, 1).unwrap();
+    let data = DataDir { dir: cluster.log_dirs(4, 1).remove(0) };
+    assert!(wait_until(|| !data.snapshots().is_empty()));
+    cluster.runtime.block_on(broker.shutdown()).unwrap();
+
+    // Level 17 is 3.7-IV2.
+    let (code, text) = cluster.run("features finalize --feature metadata.version 17");
+    assert_eq!(code, 0, "{text}");
+
+    let added = cluster.log_dirs(4, 2).remove(1);
+    fs::create_dir(&added).unwrap();
+    let properties = format!("version=1\ncluster.id={CLUSTER_ID}\nnode.id=4\n");
+    fs::write(added.join("meta.properties"), properties).unwrap();
+    cluster.start_broker(4, 2).unwrap();
+}
+
+#[test]
+fn a_command_that_knows_only_a_standby_says_to_list_all_controllers() {
+    let mut cluster = ProcessCluster::new(true);
+    for id in 1..=3 {
+        fs::remove_dir_all(cluster.path().join(format!("data-{id}"))).unwrap();
+        let format = format!("format -c c{id}.properties -t {CLUSTER_ID} --release-version 3.6");
+        assert!(run_quorate(cluster.path(), &Vec::from_iter(format.split(' '))).status.success());
+        cluster.start(id);
+    }
+    let leader = cluster.status()["leaderId"].as_u64().unwrap() as usize;
+    let standby = cluster.ports[leader % 3];
+
+    for command in ["topics elect", "brokers unregister 9"] {
+        let command = format!("{command} --timeout 1 --bootstrap-controller localhost:{standby}");
+        let output = run_quorate(cluster.path(), &Vec::from_iter(command.split(' ')));
+        let errors = String::from_utf8(output.stderr).unwrap();
+        assert!(errors.contains("list all controllers in --bootstrap-controller"), "{errors}");
+    }
+    assert_eq!(cluster.run(&["topics", "elect"]).0, Some(0));
+}
+
+#[test]
+fn a_copied_directory_id_is_replaced_as_the_errors_advise() {
+    let cluster = OldCluster::start("3.7-IV2");
+    let broker = cluster.start_broker(4, 2).unwrap();
+    cluster.runtime.block_on(broker.shutdown()).unwrap();
+
+    let [first, second] = [0, 1].map(|at| DataDir { dir: cluster.log_dirs(4, 2).remove(at) });
+    let path = second.file("meta.properties");
+    let original = fs::read_to_string(&path).unwrap();
+    let line = original.lines().find(|line| line.starts_with("directory.id=")).unwrap();
+    fs::copy(first.file("meta.properties"), &path).unwrap();
+
+    let error = cluster.start_broker(4, 2).err().unwrap();
+    assert!(error.contains("remove the line directory.id"), "{error}");
+    second.set_property("directory.id", "");
+
+    let error = cluster.start_broker(4, 2).err().unwrap();
+    assert!(error.contains(&format!("add the line {line} to")), "{error}");
+    fs::write(&path, fs::read_to_string(&path).unwrap() + "\n" + line).unwrap();
+    cluster.start_broker(4, 2).unwrap();
 }
 
 #[test]
