@@ -14,7 +14,7 @@
 //!    may hold an outdated copy, and then the later log is right. Or it holds the rescued log, and
 //!    the later log is an abandoned branch (Raft, figure 8). Only the operator can know.
 //! 7. **No partition is emptied without an option.** Unregistered brokers are given up, unless only
-//!    empty replicas would remain, and the partition may have had records.
+//!    empty replicas would remain, and the partition may have had acknowledged records.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -106,20 +106,21 @@ impl ComparedPartition {
         !is_empty || !self.replicas.iter().any(Replica::is_running_and_unread)
     }
 
-    /// Whether an election would empty the partition, as far as the logs show (rule 7). A new
+    /// Whether an election without the unregistered brokers may empty the partition (rule 7). A new
     /// replica whose log is unread counts as empty.
     fn would_be_emptied(&self) -> bool {
-        let registered = self.replicas.iter().filter(|replica| !replica.is_unregistered());
-        let is_new =
-            |replica: &Replica| replica.state.is_being_added || replica.state.is_presumed_empty;
-        let are_all_empty = registered.clone().all(|replica| match &replica.log {
+        let mut registered = self.replicas.iter().filter(|replica| !replica.is_unregistered());
+        let are_all_empty = registered.all(|replica| match &replica.log {
             Ok(log) => log.end() == Offset::ZERO,
-            Err(_) => is_new(replica),
+            Err(_) => replica.state.is_being_added || replica.state.is_presumed_empty,
         });
 
-        // As for the controller, a second old replica without records suggests that the partition
-        // has never had any.
-        are_all_empty && registered.filter(|replica| !is_new(replica)).count() < 2
+        // If too few replicas are gone to hold all copies of an acknowledged record, the partition
+        // has never had one.
+        let is_gone =
+            |replica: &&Replica| replica.is_unregistered() || replica.state.is_presumed_empty;
+        let gone_count = self.replicas.iter().filter(is_gone).count();
+        are_all_empty && gone_count as i32 >= self.state.min_copies
     }
 }
 
@@ -158,10 +159,13 @@ impl Replica {
     /// A late start usually means that retention has deleted those records on purpose. But a new
     /// disk may have received only the last segments of its old log.
     pub fn lacks_start_of(&self, other: &Replica) -> bool {
-        let (Ok(own), Ok(theirs)) = (&self.log, &other.log) else {
+        let (Ok(_), Ok(theirs)) = (&self.log, &other.log) else {
             return false;
         };
-        self.state.is_presumed_empty && has_records(theirs) && theirs.start < own.start
+
+        // These are the log start offsets. The epochs of a compacted log can begin later, although
+        // the log has lost nothing.
+        self.state.is_presumed_empty && has_records(theirs) && other.state.start < self.state.start
     }
 }
 
@@ -363,7 +367,9 @@ impl Choices {
 pub(super) mod tests {
     use quorate::types::LeaderEpoch;
 
-    use self::State::{Down, Log, Rescued, Sick, Starting, Unread, UnreadNewDisk, Unregistered};
+    use self::State::{
+        Compacted, Down, Log, Rescued, Sick, Starting, Unread, UnreadNewDisk, Unregistered,
+    };
     use super::*;
 
     #[derive(Debug, Clone, Copy)]
@@ -372,7 +378,9 @@ pub(super) mod tests {
         Log(i64, &'a [(i32, i64)]),
         /// The same on a new disk.
         Rescued(i64, &'a [(i32, i64)]),
-        /// The same on a broker that wants the fence.
+        /// A copy of a compacted log on a new disk, with the start of its first epoch.
+        Compacted(i64, &'a [(i32, i64)]),
+        /// A log on a broker that wants the fence.
         Sick(i64, &'a [(i32, i64)]),
         Unread,
         UnreadNewDisk,
@@ -393,12 +401,19 @@ pub(super) mod tests {
                 broker_id,
                 broker_epoch: if matches!(state, Unregistered) { -1 } else { 7 },
                 is_starting: matches!(state, Starting | Sick(..)),
-                is_presumed_empty: matches!(state, Rescued(..) | UnreadNewDisk),
-                can_lead: matches!(state, Log(..) | Rescued(..) | Unread | UnreadNewDisk),
+                is_presumed_empty: matches!(state, Rescued(..) | Compacted(..) | UnreadNewDisk),
+                can_lead: !matches!(state, Sick(..) | Down | Starting | Unregistered),
+                start: match state {
+                    Log(start, _) | Rescued(start, _) | Sick(start, _) => start,
+                    _ => 0,
+                },
                 ..Default::default()
             },
             log: match state {
-                Log(start, ends) | Rescued(start, ends) | Sick(start, ends) => Ok(LogEpochs {
+                Log(start, ends)
+                | Rescued(start, ends)
+                | Compacted(start, ends)
+                | Sick(start, ends) => Ok(LogEpochs {
                     start: Offset(start),
                     ends: ends
                         .iter()
@@ -422,6 +437,21 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn empty_replicas_win_by_default_only_if_no_record_can_have_been_acknowledged() {
+        for (min_copies, states, is_accepted) in [
+            (2, [Unregistered, EMPTY, EMPTY], true),
+            (1, [Unregistered, EMPTY, EMPTY], false),
+            (2, [Unregistered, Unregistered, EMPTY], false),
+            (2, [Unregistered, Rescued(0, &[]), EMPTY], false),
+        ] {
+            let mut partition = partition(0, states);
+            partition.state.min_copies = min_copies;
+            let outcome = Choices::default().propose(&partition).outcome;
+            assert_eq!(outcome == Outcome::Accepted, is_accepted, "{min_copies} of {states:?}");
+        }
+    }
+
+    #[test]
     fn by_default_only_a_log_that_contains_all_others_is_accepted() {
         let many_epochs = Vec::from_iter((50..82).rev().map(|epoch| (epoch, i64::from(epoch))));
         for (states, expected) in [
@@ -442,6 +472,9 @@ pub(super) mod tests {
             ([EMPTY, NEWER, Log(15, &[(0, 15)])], Some((2, false))),
             ([EMPTY, LONG, Log(15, &[])], Some((2, true))),
             ([EMPTY, SHORT, Log(0, &many_epochs)], Some((3, false))),
+            // All segments were rescued, but the cleaner had removed the first epoch.
+            ([Compacted(40, &[(2, 100)]), Log(0, &[(2, 90), (1, 40)]), EMPTY], Some((1, true))),
+            ([Compacted(40, &[(2, 100)]), Log(0, &[(1, 40)]), EMPTY], Some((1, true))),
             // Only the last segment was rescued.
             ([Rescued(15, &[(0, 20)]), SHORT, LONG], Some((3, true))),
             ([Rescued(15, &[(0, 30)]), SHORT, LONG], Some((1, false))),
@@ -455,8 +488,7 @@ pub(super) mod tests {
             ([Unregistered, Unregistered, Rescued(0, &[])], Some((3, false))),
             ([Unregistered, Unregistered, Rescued(0, &[(0, 10)])], Some((3, true))),
             ([Unregistered, Unregistered, EMPTY], Some((3, false))),
-            ([Unregistered, Rescued(0, &[]), EMPTY], Some((2, false))),
-            ([Unregistered, EMPTY, EMPTY], Some((2, true))),
+            ([Unregistered, EMPTY, EMPTY], Some((2, false))),
             // A sick broker has reported its log.
             ([LONG, Sick(0, &[(0, 20)]), SHORT], Some((1, true))),
             ([LONG, Sick(0, &[(0, 30)]), SHORT], Some((1, false))),

@@ -307,7 +307,8 @@ fn describe_loss(winner: &Replica, replica: &Replica) -> Option<String> {
         return Some("all its records may be lost".to_owned());
     };
 
-    let head = winner.lacks_start_of(replica).then(|| format!("before offset {}", kept.start));
+    let head =
+        winner.lacks_start_of(replica).then(|| format!("before offset {}", winner.state.start));
     let tail = (common_end < log.end()).then(|| format!("from offset {common_end} on"));
     let ranges: Vec<String> = head.into_iter().chain(tail).collect();
     Some(format!("its records {} would be lost", ranges.join(" and ")))

@@ -24,7 +24,7 @@ use quorate::protocol::messages::{FetchRequest, ListOffsetsRequest};
 use quorate::types::{Address, ErrorCode, LeaderEpoch, Offset, SecurityProtocol};
 use quorate_controller::__private::LogEpochs;
 
-use super::proposal::ComparedPartition;
+use super::proposal::{ComparedPartition, Replica};
 use super::{POLL_INTERVAL, check_error};
 use crate::output;
 
@@ -39,7 +39,7 @@ const EARLIEST_TIMESTAMP: i64 = -2;
 struct WantedLog<'a> {
     partition: &'a OfflinePartition,
     /// The place for the result.
-    log: &'a mut Result<LogEpochs, String>,
+    replica: &'a mut Replica,
 }
 
 /// What ListOffsets returns for the start or the end of a log.
@@ -67,7 +67,7 @@ pub fn read_missing_logs(
     for ComparedPartition { state, replicas } in partitions {
         for replica in replicas.iter_mut().filter(|replica| replica.log.is_err()) {
             let wanted = by_broker.entry(replica.id()).or_default();
-            wanted.push(WantedLog { partition: state, log: &mut replica.log });
+            wanted.push(WantedLog { partition: state, replica });
         }
     }
 
@@ -82,8 +82,8 @@ pub fn read_missing_logs(
                 if let Err(error) = read_broker(broker, listener, config, &mut wanted) {
                     let reason =
                         format!("the request failed: {}", output::error_with_causes(&error));
-                    for unread in wanted.into_iter().filter(|wanted| wanted.log.is_err()) {
-                        *unread.log = Err(reason.clone());
+                    for unread in wanted.into_iter().filter(|wanted| wanted.replica.log.is_err()) {
+                        unread.replica.log = Err(reason.clone());
                     }
                 }
             });
@@ -131,8 +131,11 @@ fn read_broker(
         }
         while fetch_next_epochs(&connection, batch, &mut searches)? {}
 
-        for (wanted, search) in batch.iter_mut().zip(searches) {
-            *wanted.log = search
+        for ((wanted, search), start) in batch.iter_mut().zip(searches).zip(starts) {
+            if let Ok(start) = start {
+                wanted.replica.state.start = start.offset.0;
+            }
+            wanted.replica.log = search
                 .map_err(|code| format!("the broker returned {code}"))
                 .and_then(EpochSearch::finish);
         }
