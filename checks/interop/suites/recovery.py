@@ -255,7 +255,7 @@ class RecoverySuite:
             saved = self.runbook.home / f"saved-{self.disasters}" / "controller-2" / "__cluster_metadata-0"
             segment = max(path for path in saved.glob("*.log") if path.stat().st_size > 0)
             position = segment.stat().st_size - 1
-            self.run("cut", self.nodes[2], SEGMENT=segment.name, POSITION=position)
+            self.run("cut", self.nodes[2], SOURCE="controller-2", SEGMENT=segment.name, POSITION=position)
             check(max(saved.glob("*.log")) == segment and segment.stat().st_size == position, "the log was not cut")
 
             # No disaster needs an election, and one on a slow machine would interrupt a change of the voters.

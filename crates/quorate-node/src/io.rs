@@ -287,13 +287,21 @@ pub enum NodeFailure {
         "the quorum was recovered without this controller: the log at {peer} continues at {start}, and \
          this directory, whose log ends at {end}, is from before that; this controller stops and has not \
          changed its log; never start this directory again, because old controllers that reach only \
-         each other elect a second leader; to join, format a new directory without voters"
+         each other elect a second leader; {}to join, format a new directory without voters",
+        if .end > .newest_source {
+            "this log is newer than the sources of the recovery, so keep the directory: within a \
+             day, a second recovery can take its records (docs/recovery.md#old-controllers); "
+        } else {
+            ""
+        }
     )]
     QuorumRecovered {
         /// The address of the peer.
         peer: Address,
         /// The start of the recovered log.
         start: OffsetAndEpoch,
+        /// The end of the newest log whose records the recovery has taken.
+        newest_source: OffsetAndEpoch,
         /// The end of the log of this controller.
         end: OffsetAndEpoch,
     },

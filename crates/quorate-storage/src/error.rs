@@ -194,7 +194,10 @@ pub enum StorageError {
         path: PathBuf,
     },
     /// The directory is not formatted.
-    #[error("{} is missing: format the directory first", .path.display())]
+    #[error(
+        "{} is missing: format the directory first, or restore that file if the directory holds replicas",
+        .path.display()
+    )]
     NotFormatted {
         /// The directory's `meta.properties`.
         path: PathBuf,
@@ -300,7 +303,7 @@ pub enum ParseError {
 impl StorageError {
     /// The message for a directory that is the source of a recovery. It lacks the advice to replace
     /// the node, which needs a quorum, but still says how to get the metadata out of the directory.
-    pub fn without_advice(&self) -> String {
+    pub fn message_for_recovery(&self) -> String {
         let mut message = self.to_string();
         message.truncate(message.len() - self.advice().len());
         message + &self.repair_advice() + &self.cut_advice()
@@ -376,6 +379,6 @@ mod tests {
     #[test]
     fn the_advice_to_use_newer_software_also_holds_after_a_disaster() {
         let error = StorageError::Parse { path: "file".into(), error: ParseError::Version(9) };
-        assert!(error.without_advice().ends_with("use that software"));
+        assert!(error.message_for_recovery().ends_with("use that software"));
     }
 }

@@ -5,10 +5,10 @@ use std::borrow::Cow;
 /// What to do with a log directory on which its node cannot start. The condition comes first,
 /// because the directory may be the last copy of the metadata, or hold a broker's partitions.
 pub const REJOIN_ADVICE: &str = "if a majority of the voters is intact, this node can copy the log \
-    again. If the directory holds partitions, move only __cluster_metadata-0 away. Otherwise replace \
-    the controller: move all files away, format the directory unless the node does that itself, and \
-    let the node join again. Without an intact majority, keep the directory, which may be the last \
-    copy, and recover the quorum from it";
+    again. For a broker, move only __cluster_metadata-0 away. A controller has voted, so it must be \
+    replaced: give it an empty directory, format that directory unless the node does that itself, \
+    and let the node join again. Without an intact majority, keep the directory, which may be the \
+    last copy, and recover the quorum from it";
 
 /// The length of the longest valid topic name.
 const MAX_NAME_BYTES: usize = 249;

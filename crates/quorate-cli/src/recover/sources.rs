@@ -33,7 +33,8 @@ pub struct SurvivingLog {
 
 impl SurvivingLog {
     fn read(path: &Path) -> anyhow::Result<SurvivingLog> {
-        let log = LogSource::open(&OsVfs, path).map_err(|error| anyhow!(error.without_advice()))?;
+        let log =
+            LogSource::open(&OsVfs, path).map_err(|error| anyhow!(error.message_for_recovery()))?;
         let StoredMetadata { image, voters, .. } = load_metadata(&log)?;
 
         let (summary, voters) = summarize_source(&log, &image, voters)?;

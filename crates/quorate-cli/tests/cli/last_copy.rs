@@ -146,6 +146,24 @@ fn damage_after_the_last_snapshot_is_recovered_from_a_cut_copy() {
 }
 
 #[test]
+fn a_second_recovery_takes_the_newer_log_of_a_controller_that_returns() {
+    let stopped = StoppedController::new(false);
+    let older = DataDir { dir: stopped.directory().join("older") };
+    copy_directory(&stopped.data().dir, &older.dir);
+    let positions = batch_positions(&stopped.segment());
+    truncate_file(&older.segments()[0], positions[positions.len() - 2]);
+
+    stopped.succeed("recover -c recovered.properties --from older --execute");
+    stopped.start("recovered").terminate();
+    assert_eq!(stopped.config_count("recovered"), 1);
+
+    fs::rename(stopped.directory().join("recovered"), stopped.directory().join("first")).unwrap();
+    stopped.succeed("recover -c recovered.properties --from first data --execute");
+    stopped.start("recovered").terminate();
+    assert_eq!(stopped.config_count("recovered"), 3);
+}
+
+#[test]
 fn a_plan_admits_that_a_damaged_last_batch_may_have_been_acknowledged() {
     let stopped = StoppedController::new(false);
     stopped.damage_batch(-1);

@@ -13,9 +13,10 @@ use quorate_node::recovery::{
 };
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_protocol::messages::delete_topics::DeleteTopicState;
+use quorate_protocol::messages::vote::{RequestPartitionData, RequestTopicData};
 use quorate_protocol::messages::{
     AllocateProducerIdsRequest, BeginQuorumEpochRequest, DeleteTopicsRequest, Request, Response,
-    begin_quorum_epoch,
+    VoteRequest, begin_quorum_epoch,
 };
 use quorate_sim::__private::{quorum_of, recover_with_plan};
 use quorate_sim::kafka::SourceDisk;
@@ -369,6 +370,38 @@ fn an_old_controller_stops_without_learning_the_epoch() {
         assert!(epoch(&cluster, id) < plan.point.start.epoch);
     }
     assert_eq!(epoch(&cluster, controller(1)), new_epoch);
+}
+
+#[test]
+fn an_old_controller_with_a_newer_log_is_kept_for_a_second_recovery() {
+    let mut cluster = cluster_with_topic();
+    BROKERS.into_iter().for_each(|id| cluster.kill(id));
+    create_topic(&mut cluster, "second", &CONTROLLERS);
+    let end = log_end(&cluster, controller(3));
+    kill_controllers(&mut cluster);
+    recover_from(&mut cluster, &BROKERS);
+
+    cluster.start(controller(2));
+    cluster.run_for(Duration::from_secs(5));
+    let failure = cluster.failure(controller(2)).unwrap().to_string();
+    assert!(failure.contains("a second recovery can take its records"), "{failure}");
+
+    // A controller of Kafka does not stop, and asks for votes.
+    let partitions = vec![RequestPartitionData {
+        replica_id: controller(3).0,
+        replica_epoch: end.epoch.0 + 1,
+        last_offset_epoch: end.epoch.0,
+        last_offset: end.offset.0,
+        ..Default::default()
+    }];
+    let topic = RequestTopicData {
+        topic_name: "__cluster_metadata".into(),
+        partitions,
+        ..Default::default()
+    };
+    let vote = VoteRequest { voter_id: -1, topics: vec![topic], ..Default::default() };
+    cluster.call(controller(1), &vote.into());
+    assert_eq!(warning_count(&cluster, controller(1), "recover again with that directory"), 1);
 }
 
 /// Two old controllers that cannot reach the recovered one have elected a leader of a larger epoch.

@@ -197,7 +197,7 @@ impl RecoveryChecker<'_> {
             rpc::Request::Vote(vote) => {
                 let id = vote.candidate.id;
                 let point = self.first_recovery_after(vote.last)?;
-                self.warn_about(now, id, old_controller_warning(id, vote.last, point));
+                self.warn_about(now, id, old_controller_warning(now, id, vote.last, point));
                 refusal!(VoteResponse)
             }
             rpc::Request::BeginQuorumEpoch(begin)
@@ -259,7 +259,7 @@ impl RecoveryChecker<'_> {
         let end = OffsetAndEpoch { offset: fetch.offset, epoch: fetch.last_epoch };
         let point = self.first_recovery_after(end)?;
         if point.old_voters.contains(&id) {
-            return Some(old_controller_warning(id, end, point));
+            return Some(old_controller_warning(now, id, end, point));
         }
 
         // Raft rejects these fetches, and names the leader. A broker needs that to register. The
@@ -352,7 +352,7 @@ impl RecoveryChecker<'_> {
             peer_log.last_recovery.is_some_and(|theirs| self.check_other_quorum(now, peer, theirs));
         if let Some(theirs) = peer_log.last_recovery
             && !is_other_quorum
-            && self.on_peer_recovered(now, peer, theirs.start, &result)
+            && self.on_peer_recovered(now, peer, theirs, &result)
         {
             return Some(Err(RpcError::Refused(REFUSAL)));
         }
@@ -413,12 +413,12 @@ impl RecoveryChecker<'_> {
         true
     }
 
-    /// The peer's log was recovered at `start`. Returns whether this node stops because of that.
+    /// The peer's log was recovered. Returns whether this node stops because of that.
     fn on_peer_recovered(
         &mut self,
         now: Now,
         peer: &Address,
-        start: OffsetAndEpoch,
+        LastRecovery { start, newest_source }: LastRecovery,
         result: &PeerResult,
     ) -> bool {
         let end = self.local.raft.end_offset_and_epoch();
@@ -427,7 +427,8 @@ impl RecoveryChecker<'_> {
         }
 
         if self.local.config.raft.is_controller {
-            let failure = NodeFailure::QuorumRecovered { peer: peer.clone(), start, end };
+            let failure =
+                NodeFailure::QuorumRecovered { peer: peer.clone(), start, newest_source, end };
             self.outbox.report(QuorumEvent::Fatal(failure));
             return true;
         }
@@ -475,7 +476,7 @@ fn refused_broker_warning(
     point: &RecoveryPoint,
 ) -> String {
     let give_up = "stop that broker, move its __cluster_metadata-0 away, and start it";
-    let advice = if point.lacks_records_of(end) && is_replaceable(point.start.epoch, now.wall) {
+    let advice = if can_recover_again(now, end, point) {
         format!(
             "stop the controllers, and recover again with that broker's directory as a source, \
              together with those of all controllers and all other brokers; or, to give up its newer records, {give_up}"
@@ -486,13 +487,30 @@ fn refused_broker_warning(
     format!("{broker} {reason}; it gets no metadata, and its log ends at {end}; {advice}")
 }
 
-fn old_controller_warning(id: NodeId, end: OffsetAndEpoch, point: &RecoveryPoint) -> String {
+fn old_controller_warning(
+    now: Now,
+    id: NodeId,
+    end: OffsetAndEpoch,
+    point: &RecoveryPoint,
+) -> String {
     let source = point.source;
+    let advice = if can_recover_again(now, end, point) {
+        "its newer records may have been acknowledged; to keep them, stop the controllers, and \
+         recover again with that directory as a source, together with those of all controllers \
+         and all brokers"
+    } else {
+        "it can join with a new one"
+    };
     format!(
         "controller {id} runs with a directory from before the recovery, and is refused; its log ends \
          at {end}, and the source of the recovery at {source}; stop it, and never start that directory \
-         again; it can join with a new one"
+         again; {advice}"
     )
+}
+
+/// Whether a second recovery would take records from a log with that end.
+fn can_recover_again(now: Now, end: OffsetAndEpoch, point: &RecoveryPoint) -> bool {
+    point.lacks_records_of(end) && is_replaceable(point.start.epoch, now.wall)
 }
 
 /// The tagged fields of a response with an error, if an old controller can get it first.

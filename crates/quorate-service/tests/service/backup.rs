@@ -33,6 +33,37 @@ async fn start_all(directory: &TempDir, peers: &Peers) -> Vec<RunningService<Wor
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_last_node_is_restored_from_a_cut_copy_as_the_error_advises() {
+    let old = TempDir::new().unwrap();
+    let node = start_node(&old, 1, &peers([1])).await;
+    for word in ["kept", "damaged", "later"] {
+        node.submit(word.into()).await.unwrap();
+    }
+    node.shutdown().await.unwrap();
+
+    let left = old.path().join("1");
+    let segment = left.join("__cluster_metadata-0/00000000000000000000.log");
+    let mut bytes = fs::read(&segment).unwrap();
+    let word_position = bytes.windows(7).position(|window| window == b"damaged").unwrap();
+    bytes[word_position] ^= 1;
+    fs::write(&segment, &bytes).unwrap();
+
+    let backup = old.path().join("words.backup");
+    let error = backup_from_directory::<Words>(&left, &backup).unwrap_err().to_string();
+    let (_, advice) = error.split_once("`truncate -s ").expect(&error);
+    let length: usize = advice.split('`').next().unwrap().parse().unwrap();
+    fs::write(&segment, &bytes[..length]).unwrap();
+    backup_from_directory::<Words>(&left, &backup).unwrap();
+
+    let new = TempDir::new().unwrap();
+    for id in 1..=3 {
+        restore::<Words>(&backup, NodeId(id), new.path().join(id.to_string())).unwrap();
+    }
+    let nodes = start_all(&new, &peers(1..=3)).await;
+    assert_eq!(read_words(&nodes[0]).await, ["kept"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_service_is_restored_from_the_only_node_that_is_left() {
     let old = TempDir::new().unwrap();
     let nodes = start_all(&old, &peers(1..=3)).await;
