@@ -195,11 +195,14 @@ class TenantLimitsSuite:
     # -- stored state -------------------------------------------------------------------------
     @step("a controller with SASL, ACLs and shards starts, and 100 simulated brokers register", setup=True)
     def start(self):
+        self.start_controller(1)
+
+    def start_controller(self, node_id):
         own = {
             "quorate.shards.enable": "true", "quorate.metrics.listener": self.metrics_address,
             "broker.session.timeout.ms": 1000 * SESSION_S,
         }  # fmt: skip
-        self.quorum = StandaloneController(self.context, 1, "quorate", SETTINGS | own).start()
+        self.quorum = StandaloneController(self.context, node_id, "quorate", SETTINGS | own).start()
         self.server("controller").wait_for("active controller in epoch", 30)
         self.store = store = Store(self.quorum.cluster_id)
         store.leader_epoch = int(re.findall(r"active controller in epoch (\d+)", self.server("controller").text())[-1])
@@ -359,7 +362,8 @@ class TenantLimitsSuite:
         def request(scales):
             return requests.register_worker(self.store, **scales)
 
-        scales = [{"label_count": 1500}, {"label_count": 64, "value": 20, "address": 1024}]
+        scales = [{"label_count": 1500}, {"label_count": 64, "value": 20, "address": 1024, "feature_count": 50}]
+        scales.insert(1, {"feature_count": 1900})
         scales = self.largest_accepted("BrokerRegistration", request, scales)
         workers = range(FIRST_WORKER + 2, FIRST_WORKER + WORKERS - 400)
         self.start_workers(workers, **scales)
@@ -386,8 +390,8 @@ class TenantLimitsSuite:
                 largest = max(counts, key=counts.get)
                 arguments[largest] = counts[largest] * 2 // 5 or 1
 
-    def try_request(self, build, at, arguments):
-        """Sends a request once. If it is cheap enough, it is then sent many times in a row, and on many connections.
+    def try_request(self, build, at, arguments, patience=1):
+        """Sends a request once, and then many times in a row. `patience` multiplies the time and bytes for that.
         Returns the slowest ping, or None if the server has not responded."""
         frame = self.largest_frame(build, arguments)
         if frame is None:
@@ -399,7 +403,8 @@ class TenantLimitsSuite:
             has_response = bool(client.exchange([frame]))
 
         # A request that takes many steps is repeated less often, so that the suite ends.
-        repeats = min(REPEATS, MAX_REPEATED_BYTES // len(frame), int(0.4 / (time.monotonic() - began)))
+        affordable = min(MAX_REPEATED_BYTES / len(frame), 0.4 / (time.monotonic() - began))
+        repeats = min(REPEATS, int(patience * affordable))
         if repeats > 1:
             with self.connect(at=at) as client:
                 client.exchange([frame] * repeats)
@@ -421,6 +426,7 @@ class TenantLimitsSuite:
             check(2 * len(answered) >= len(cases), f"{build.__name__}: only {len(answered)} of {len(cases)} responses")
 
             slowest = max(answered, key=answered.get)
+            self.try_request(build, at, dict(zip(results, cases))[slowest], patience=25)
             took = time.monotonic() - began
             print(
                 f"   {len(answered)} of {len(cases)} cases in {took:.0f} s; {1000 * answered[slowest]:.0f} ms for {slowest}",
@@ -463,6 +469,13 @@ class TenantLimitsSuite:
     )
     def memory(self):
         self.measure("the end")
+        result = self.compare_with_restart()
+
+        # The replay at a restart is one of the documented long rounds, and stays in the metric for a minute.
+        time.sleep(60)
+        return result
+
+    def compare_with_restart(self):
         self.server("controller").kill()
         self.quorum.start()
         self.server("controller").wait_for("active controller in epoch", 120)
@@ -477,9 +490,6 @@ class TenantLimitsSuite:
 
         result = f"peaks of {self.peaks} MiB; {sizes} MiB after a restart"
         check(all(self.peaks[at] <= size + MAX_GROWTH_MIB for at, size in sizes.items()), result)
-
-        # The replay at a restart is one of the documented long rounds, and stays in the metric for a minute.
-        time.sleep(60)
         return result
 
     @step("the topics are deleted, the large ones with 100 requests in a row", needs=["stored_values"])
@@ -488,3 +498,29 @@ class TenantLimitsSuite:
         self.succeed("DeleteTopics", bodies)
         self.measure("deleting the large topics")
         return self.try_scalings(REQUESTS[-1:], "controller")
+
+    @step("on a new controller, a million shards open, fail or stay opening, and their worker loses its session twice")
+    def many_shards(self):
+        # Beside 10,000 workers, a step moves only a few shards, and this would take hours.
+        if self.broker:
+            self.broker.server.kill()
+        self.server("controller").kill()
+        self.broker, self.heartbeats, self.peaks = None, {}, {"controller": 0}
+        self.start_controller(2)
+
+        owner, *others = range(FIRST_WORKER, FIRST_WORKER + 17)
+        self.start_workers([owner])
+        self.create_topics("many", 100, 1, 9900, 1, {"quorate.single.owner": "true"})
+
+        for number, kind in enumerate([requests.FAILED] * 25 + [requests.OPENED] * 25):
+            for _ in range(9900 // 256):
+                body = requests.heartbeat(self.store, owner, 256, kind, "many", number=number)
+                self.succeed("BrokerHeartbeat", [body], "admin")
+            self.measure(f"reports of the kind {kind}")
+
+        for flag in ("wantFence", "", "wantFence", ""):
+            self.send_heartbeats([owner], flag)
+        self.start_workers(others)
+        time.sleep(10)  # for the periodic tasks
+        result = self.conclude("many shards")
+        return f"{result}; {self.compare_with_restart()}"

@@ -259,16 +259,20 @@ REPORTS = [
 @scaled(
     "BrokerRegistration", max_bytes=16 << 10,
     label_count=[64, 1500], value=[50, 15_000], address=[1024, 15_000], rack=[1024, 15_000], has_own_labels=[True],
+    feature_count=[50, 1900],
 )  # fmt: skip
-def register_worker(store, worker=None, label_count=0, value=1, address=8, rack=1, has_own_labels=False):
+def register_worker(
+    store, worker=None, label_count=0, value=1, address=8, rack=1, has_own_labels=False, feature_count=0
+):
     """All workers have the same address, and values that differ only at their end."""
     worker = worker or store.unused_worker_id()
     labels = {f"{index:x}": f"{worker % 10}".rjust(value, "x") for index in range(label_count)}
     own = ",".join(f"{name}={text}" for name, text in labels.items()) if has_own_labels else None
     registered = {"address": "w:1".rjust(address, "w"), "labels": [] if has_own_labels else entries(labels)}
+    unknown = [{"name": f"{index:x}"} for index in range(feature_count)]
     return {
         "brokerId": worker, "clusterId": store.cluster_id, "incarnationId": str(uuid.UUID(int=worker)),
-        "features": store.features, "rack": f"{worker % 10}".rjust(rack, "r"),
+        "features": store.features + unknown, "rack": f"{worker % 10}".rjust(rack, "r"),
         "tags": {10_008: extension(WORKER, registered), 10_012: extension(OWN_LABELS, {"labels": own, "weight": worker})},
     }  # fmt: skip
 
@@ -277,11 +281,11 @@ def register_worker(store, worker=None, label_count=0, value=1, address=8, rack=
     "BrokerHeartbeat", report_count=[256], kind=[CLOSED, FAILED], topic=["shards", "shard-rules"],
     flag=["awaitsTrial", "lacksLease"],
 )  # fmt: skip
-def heartbeat(store, worker=None, report_count=0, kind=OPENED, topic="shards", flag=""):
+def heartbeat(store, worker=None, report_count=0, kind=OPENED, topic="shards", flag="", number=0):
     """By default it is from the owner of the stored shards, about shards that it has not reported yet."""
     worker = worker or store.owner
-    topic_id = store.topic_ids.get(f"t-{topic}-0")
-    indexes = store.unreported_shards(topic, report_count or ("shard-rules" in topic or kind != OPENED))
+    topic_id = store.topic_ids.get(f"t-{topic}-{number}")
+    indexes = store.unreported_shards(topic_id, report_count or ("shard-rules" in topic or kind != OPENED))
     reports = {
         "reports": [{"topicId": topic_id, "index": index, "kind": kind, "reason": "x" * 190} for index in indexes]
     }

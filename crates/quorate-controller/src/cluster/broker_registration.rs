@@ -24,6 +24,9 @@ use crate::error::ApiError;
 use crate::records::{RegistrationRecordFields, register_broker_record};
 use crate::replication::IsrRemovalReason;
 
+/// Kafka 4.4 has fewer than ten features.
+const MAX_FEATURES: usize = 64;
+
 impl<C: ControllerContext> ClusterControlManager<'_, C> {
     /// Handles BrokerRegistration. `version` is the API version of the request, and `kraft_version`
     /// is the quorum's finalized level.
@@ -317,6 +320,12 @@ fn check_supported_features(
         Features::KRAFT => kraft_version.0,
         other => image.features().level(other),
     };
+
+    // Features that the cluster does not know are stored too, and copied with the registration.
+    if request.features.len() > MAX_FEATURES {
+        let message = format!("the registration has more than {MAX_FEATURES} features");
+        return Err(ApiError::new(ErrorCode::InvalidRegistration, message));
+    }
 
     let mut missing: BTreeSet<&str> = image.features().iter().map(|(name, _)| name).collect();
     missing.insert(Features::KRAFT);

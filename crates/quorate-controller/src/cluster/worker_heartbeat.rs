@@ -83,7 +83,14 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         // A fenced worker has no shards, and may take long to load the log.
         if is_caught_up || worker.fenced {
             proposal.managers_mut().sessions.record_heartbeat(id, epoch, received_at, applied);
-            proposal.managers_mut().shards.on_session_extended(id, now);
+
+            // Each step of a fencing runs this code again. A later time of the last heartbeat would
+            // make each step count as another lost session.
+            let is_leaving = proposal.managers().isr_removals.is_leaving_isrs(id);
+            let continues_fencing = request.want_fence && !worker.fenced && is_leaving;
+            if !continues_fencing {
+                proposal.managers_mut().shards.on_session_extended(id, now);
+            }
         } else if may_lag {
             // The shard manager still counts the worker as overdue, and assigns it no further
             // shards.

@@ -60,7 +60,9 @@ fn remove_absent_workers<C: ControllerContext>(
     proposal.managers_mut().shards.absent_workers.clear();
     for (id, epoch, since) in absent {
         let since = if last_owners.contains(&id) { now } else { since };
-        if is_due(since) {
+
+        // After a failover, all absent workers are due at once. The next runs remove the rest.
+        if is_due(since) && !proposal.is_budget_spent() {
             push_unregistration(proposal, id, epoch)?;
         } else {
             proposal.managers_mut().shards.absent_workers.insert(id, since);

@@ -13,7 +13,8 @@
 //! gets a shard if it is the only one in that shard's pool.
 
 use std::borrow::Cow;
-use std::cell::{Cell, OnceCell};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::fmt;
 
 use quorate_metadata::MetadataImage;
@@ -24,6 +25,10 @@ use quorate_types::{NodeId, Rng, catch_panic};
 
 use super::WorkerRank;
 use crate::partitions::placement_rules::describe_broker;
+
+/// Most explanations ask the placer about only a few excluded workers. After this many, it is asked
+/// about all of them in one call, so that it does not parse the rules for each.
+const MAX_SINGLE_CHECKS: usize = 16;
 
 /// A reason names this many of the excluded workers.
 const MAX_NAMED_WORKERS: usize = 3;
@@ -183,8 +188,8 @@ impl Exclusion {
 struct TopicViolations {
     topic: String,
     of_workers: Vec<u32>,
-    /// These are counted only when an explanation needs them.
-    of_excluded: Vec<OnceCell<u32>>,
+    /// By the position of the worker. These are counted only when an explanation needs them.
+    of_excluded: RefCell<BTreeMap<usize, u32>>,
 }
 
 /// The workers that can receive shards now. The workers that violate the fewest placement rules
@@ -500,7 +505,7 @@ impl OwnerCandidates {
         let violations = self.violations.get_or_insert_with(|| TopicViolations {
             topic: shard.topic.name().to_owned(),
             of_workers: count_all_violations(shard, &self.workers),
-            of_excluded: vec![OnceCell::new(); self.excluded.len()],
+            of_excluded: RefCell::default(),
         });
 
         let counts = &violations.of_workers;
@@ -536,7 +541,7 @@ impl OwnerCandidates {
             }
             self.check_count.set(self.check_count.get() + 1);
             if let Some((shard, known)) = shard.zip(self.violations.as_ref())
-                && *known.of_excluded[at].get_or_init(|| count_violations(shard, worker)) > 0
+                && self.violations_of_excluded(shard, known, at) > 0
             {
                 continue;
             }
@@ -548,6 +553,20 @@ impl OwnerCandidates {
             }
         }
         NoOwner { reason, is_temporary, lacks_capacity: false }
+    }
+
+    fn violations_of_excluded(
+        &self,
+        shard: ShardToPlace<'_>,
+        known: &TopicViolations,
+        at: usize,
+    ) -> u32 {
+        let mut counts = known.of_excluded.borrow_mut();
+        if counts.len() >= MAX_SINGLE_CHECKS && !counts.contains_key(&at) {
+            let workers: Vec<_> = self.excluded.iter().map(|(worker, _)| worker.clone()).collect();
+            counts.extend(count_all_violations(shard, &workers).into_iter().enumerate());
+        }
+        *counts.entry(at).or_insert_with(|| count_violations(shard, &self.excluded[at].0))
     }
 }
 

@@ -44,9 +44,9 @@ pub(super) fn count_failure<C: ControllerContext>(
 
     let state = &mut proposal.managers_mut().shards;
     let is_untrusted = state.worker_rank(worker) != WorkerRank::Trusted;
-    let reason = ShardReport::shorten_reason(reason);
     let is_counted =
-        state.shard_mut(id).on_failure(worker, is_opening || is_untrusted, reason, now, &mut rng);
+        state.shard_mut(id).on_failure(worker, is_opening || is_untrusted, now, &mut rng);
+    ShardReport::shorten_reason(reason).clone_into(&mut state.worker_mut(worker).failure_reason);
 
     let health = &mut state.worker_mut(worker).health;
     if is_opening {
@@ -91,7 +91,7 @@ pub(super) fn confirm_failures<C: ControllerContext>(
             if !failure.is_counted {
                 worker.health.on_failure(false, now);
             }
-            worker.health.on_failure_confirmed(failure.reason);
+            worker.health.on_failure_confirmed(worker.failure_reason.clone());
         }
     }
 }

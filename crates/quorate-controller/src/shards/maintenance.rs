@@ -1,5 +1,6 @@
 //! The periodic task for shards, which does the work that no report or request triggers.
 
+use std::ops::Bound;
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
@@ -28,6 +29,9 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Looking at this many shards takes about as long as a record.
 const SHARDS_PER_BUDGET_UNIT: i32 = 8;
+
+/// One run checks this many of the revoked crashes.
+const MAX_CHECKED_CRASHES: usize = 10_000;
 
 /// Where the next step of the task continues.
 #[derive(Debug, Clone, Copy)]
@@ -190,9 +194,18 @@ fn forget_outdated_state<C: ControllerContext>(proposal: &mut Proposal<'_, C>) {
 
     let state = &mut proposal.managers_mut().shards;
     state.shards.retain(|_, shard| !shard.is_outdated(now));
-    state.revoked_crashes.retain(|id| image.shard_failure(*id).is_some());
     state.session_losses.retain(|_, losses| !losses.is_outdated(now));
     state.workers.retain(|worker, _| image.worker(*worker).is_some());
+
+    // Each of these entries costs a lookup, so a large set takes several runs.
+    let from = state.next_revoked_crash.map_or(Bound::Unbounded, Bound::Included);
+    let mut revoked = state.revoked_crashes.range((from, Bound::Unbounded)).copied();
+    let checked = revoked.by_ref().take(MAX_CHECKED_CRASHES);
+    let outdated: Vec<_> = checked.filter(|id| image.shard_failure(*id).is_none()).collect();
+    state.next_revoked_crash = revoked.next();
+    for id in outdated {
+        state.revoked_crashes.remove(&id);
+    }
 }
 
 fn update_workers<C: ControllerContext>(proposal: &mut Proposal<'_, C>) -> Result<(), EarlyReturn> {

@@ -81,6 +81,14 @@ use self::workers::{WorkerLocation, WorkerState};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::partitions::push_partition_change;
 
+/// A new active controller reads at most this many shards, because it does so in one round. If it
+/// misses a suspect, only the next crash of that suspect goes unattributed.
+const MAX_SHARDS_READ_AT_ACTIVATION: usize = 100_000;
+
+/// The recent failures of at most this many shards are remembered, in about 100 MB. A shard that is
+/// forgotten is only retried sooner.
+const MAX_FAILING_SHARDS: usize = 250_000;
+
 /// The shard manager of the controller `C`. It has no state of its own.
 pub(crate) struct ShardControlManager<'a, C> {
     controller: &'a C,
@@ -103,6 +111,8 @@ pub(crate) struct ShardLeaderState {
     crashes: CrashTimeline,
     /// The shards whose last crash does not count, because the worker has returned.
     revoked_crashes: BTreeSet<PartitionId>,
+    /// Where the periodic task continues to look for outdated entries in that set.
+    next_revoked_crash: Option<PartitionId>,
     /// What the last pass over the unowned shards has left.
     backlog: Backlog,
     cold_start: ColdStart,
@@ -119,8 +129,9 @@ impl ShardLeaderState {
     pub(crate) fn new(image: &MetadataImage, now: MonoTime) -> ShardLeaderState {
         let mut workers = BTreeMap::new();
         let mut session_losses = BTreeMap::new();
+        let mut budget = MAX_SHARDS_READ_AT_ACTIVATION;
         for worker in image.brokers().filter(|broker| broker.worker.is_some()) {
-            workers.insert(worker.id, WorkerState::from_image(image, worker.id, now));
+            workers.insert(worker.id, WorkerState::from_image(image, worker.id, now, &mut budget));
             if image
                 .worker_ejection(worker.id)
                 .is_some_and(|ejection| ejection.cause == EjectionCause::CrashLoop)
@@ -136,6 +147,7 @@ impl ShardLeaderState {
             session_losses,
             crashes: CrashTimeline::new(now),
             revoked_crashes: BTreeSet::new(),
+            next_revoked_crash: None,
             backlog: Backlog::default(),
             cold_start: ColdStart::new(count_active_workers(image), now),
             pending_last_owners: BTreeMap::new(),
@@ -171,6 +183,9 @@ impl ShardLeaderState {
     }
 
     fn shard_mut(&mut self, id: PartitionId) -> &mut ShardHealth {
+        if self.shards.len() >= MAX_FAILING_SHARDS && !self.shards.contains_key(&id) {
+            self.shards.pop_first();
+        }
         self.shards.entry(id).or_default()
     }
 

@@ -50,6 +50,10 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         worker: NodeId,
         is_requested: bool,
     ) -> Result<bool, EarlyReturn> {
+        // A search that is interrupted starts again, because the topics that it has passed can get
+        // suitable shards meanwhile.
+        let search = proposal.managers_mut().shards.worker_mut(worker).trial_search.take();
+
         let image = proposal.image();
         let state = &proposal.managers().shards;
         if state.worker_rank(worker) == WorkerRank::Trusted || image.broker_mark(worker).is_some() {
@@ -64,7 +68,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             return Ok(false);
         }
 
-        let shard = self.find_trial_shard(proposal, worker);
+        let shard = self.find_trial_shard(proposal, worker, search.unwrap_or_default());
         spend_budget_for_workers(proposal);
 
         let state = proposal.managers_mut().shards.worker_mut(worker);
@@ -82,14 +86,16 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
     }
 
     /// Looks for a healthy shard of another worker that `worker` may own.
-    fn find_trial_shard(&self, proposal: &mut Proposal<'_, C>, worker: NodeId) -> TrialShard {
+    fn find_trial_shard(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        worker: NodeId,
+        mut search: TrialSearch,
+    ) -> TrialShard {
         let mut candidates = current_candidates(proposal);
         if candidates.standing(worker).is_none() {
             return TrialShard::Later;
         }
-
-        let earlier = proposal.managers_mut().shards.worker_mut(worker).trial_search.take();
-        let mut search = earlier.unwrap_or_default();
 
         let image = proposal.image().clone();
         let first_topic = search.next_topic.clone();

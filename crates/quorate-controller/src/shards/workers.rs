@@ -56,6 +56,9 @@ pub(super) struct WorkerState {
     pub(super) activity: Activity,
     /// The worker's last heartbeat, even if that heartbeat did not extend the session.
     pub(super) last_contact: MonoTime,
+    /// The reason of its latest failure, which an ejection names. Each shard remembers up to 16
+    /// failures, so their own reasons could take gigabytes.
+    pub(super) failure_reason: String,
     /// What the worker was doing when its session last ended.
     pub(super) crash: Option<Crash>,
     /// Since when the worker has been leaving or marked.
@@ -69,15 +72,23 @@ pub(super) struct WorkerState {
 }
 
 impl WorkerState {
-    /// What the log tells a controller that becomes active at `now`.
-    pub(super) fn from_image(image: &MetadataImage, worker: NodeId, now: MonoTime) -> WorkerState {
+    /// What the log tells a controller that becomes active at `now`. Each shard that is read
+    /// lowers `budget`. Once that is spent, the worker is judged by its first shard.
+    pub(super) fn from_image(
+        image: &MetadataImage,
+        worker: NodeId,
+        now: MonoTime,
+        budget: &mut usize,
+    ) -> WorkerState {
         let mut state = WorkerState::default();
         state.activity.on_session_started(now);
 
         // A single shard may be a trial that has just begun.
         let is_trial = image.topics().broker_counts(worker).leaders == 1;
         let has_failures = image.has_shard_failures();
-        for (id, shard) in image.topics().leaders_on(worker) {
+        for (id, shard) in image.topics().leaders_on(worker).take((*budget).max(1)) {
+            *budget = budget.saturating_sub(1);
+
             let has_crashes = image.shard_failure(id).is_some_and(|failure| failure.has_crashes());
             if matches!(ShardPhase::of(&shard), ShardPhase::Opening { .. }) {
                 // The previous controller may have acknowledged the announcement.
@@ -147,6 +158,7 @@ impl ShardLeaderState {
     /// it is done only now, and not each time that the worker is considered for a shard.
     pub(super) fn on_session_started(&mut self, image: &MetadataImage, id: NodeId, now: MonoTime) {
         self.worker_mut(id).activity.on_session_started(now);
+        self.worker_mut(id).trial_search = None;
 
         let Some(worker) = image.broker(id) else { return };
         let mut earlier: Vec<_> =

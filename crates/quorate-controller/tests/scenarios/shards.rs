@@ -747,3 +747,47 @@ fn a_worker_that_returns_while_it_is_being_unregistered_gets_its_shards_back() {
     assert_eq!(response.error_code, ErrorCode::InvalidRequest);
     assert_eq!(cluster.0.image().topics().leaderless_count(), 0);
 }
+
+#[test]
+fn a_requested_fencing_in_many_steps_is_no_crash_loop() {
+    let mut cluster = Shards::with_small_steps(1, 1);
+    let mut without_lease = cluster.registration(2);
+    without_lease.log_dirs.clear();
+    WorkerRegistration { max_shards: -1, ..Default::default() }
+        .add_to(&mut without_lease.unknown_tags);
+    assert_eq!(cluster.0.send_registration(&without_lease).error_code, ErrorCode::None);
+    cluster.run(Duration::from_secs(25), &[1, 2]);
+    assert_eq!(cluster.create("many", 40, 1), ErrorCode::None);
+
+    let mut request = cluster.0.heartbeat_request(2);
+    request.want_fence = true;
+    ShardReports::default().add_to(&mut request.unknown_tags);
+    let fencing = cluster.0.submit_request(request);
+
+    // Each request, even of an unknown worker, lets the fencing run a further step.
+    for _ in 0..100 {
+        cluster.0.node.stall(Duration::from_millis(1));
+        cluster.0.submit_request(cluster.0.heartbeat_request(3));
+    }
+    cluster.run(STEP * 5, &[1]);
+
+    let response: BrokerHeartbeatResponse = cluster.0.take_response(fencing).unwrap();
+    assert!(response.is_fenced, "{response:?}");
+    assert_eq!(cluster.0.image().worker_ejection(NodeId(2)), None);
+}
+
+#[test]
+fn workers_that_are_absent_together_are_removed_in_several_runs() {
+    let mut cluster = Shards::with_small_steps(1, 1);
+    for id in 2..=20 {
+        assert_eq!(cluster.register_worker(id), ErrorCode::None);
+    }
+
+    let mut counts = Vec::new();
+    for _ in 0..900 {
+        cluster.run(STEP, &[1]);
+        counts.push(cluster.0.image().brokers().count());
+    }
+    counts.dedup();
+    assert!(counts.len() > 5 && counts.last() == Some(&1), "{counts:?}");
+}

@@ -14,7 +14,7 @@ use quorate_protocol::messages::{
     AlterConfigsResponse, DescribeConfigsRequest, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResponse,
 };
-use quorate_protocol::records::MetadataRecord;
+use quorate_protocol::records::{Feature, MetadataRecord};
 use quorate_types::ErrorCode::{self, InvalidConfig, InvalidRegistration, None as NoError};
 use quorate_types::NodeId;
 
@@ -180,6 +180,17 @@ fn both_kinds_of_labels_in_the_registration_of_a_worker_count() {
     assert_eq!(register(65, 0, 1), InvalidRegistration);
     assert_eq!(register(60, 5, 1), InvalidRegistration);
     assert_eq!(register(0, 0, 1025), InvalidRegistration);
+}
+
+#[test]
+fn a_registration_has_at_most_64_features() {
+    let mut cluster = TestController::new();
+    for (count, expected) in [(65, InvalidRegistration), (64, NoError)] {
+        let mut request = cluster.registration_request(1);
+        let unknown = |number: usize| Feature { name: number.to_string(), ..Default::default() };
+        request.features.extend((request.features.len()..count).map(unknown));
+        assert_eq!(cluster.send_registration(&request).error_code, expected);
+    }
 }
 
 #[test]

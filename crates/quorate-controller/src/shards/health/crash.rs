@@ -11,6 +11,10 @@ use quorate_types::MonoTime;
 
 use super::{CRASH_DELAY_MARGIN, SETTLE_TIME};
 
+/// A crash involves at most this many shards, because one step has to find them all. A later crash
+/// finds a cause that was left out, because the next owners open only a few shards at a time.
+const MAX_INVOLVED: usize = 20_000;
+
 /// The recent activity of one process. Its clock is the last heartbeat, because the process is
 /// known to have been alive only until then.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -120,9 +124,12 @@ impl Activity {
         owned: impl Iterator<Item = (PartitionId, bool)>,
         crash_delay_of: impl Fn(PartitionId) -> Option<Duration>,
     ) -> Crash {
-        let opened = BTreeMap::from_iter(self.unsettled.iter().map(|(at, id)| (*id, *at)));
+        let latest = self.unsettled.iter().skip(self.unsettled.len().saturating_sub(MAX_INVOLVED));
+        let opened = BTreeMap::from_iter(latest.map(|(at, id)| (*id, *at)));
+        let recent = owned.filter(|(id, is_opening)| *is_opening || opened.contains_key(id));
+
         let mut involved = BTreeMap::new();
-        for (id, is_opening) in owned {
+        for (id, is_opening) in recent.take(MAX_INVOLVED) {
             let survived = opened.get(&id).map(|at| self.last_heartbeat.since(*at));
 
             // Without the announcement, the worker was dead before the shard arrived.

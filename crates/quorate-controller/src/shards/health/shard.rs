@@ -28,7 +28,6 @@ const MAX_REMEMBERED_FAILURES: usize = 16;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct UnconfirmedFailure {
     pub(crate) worker: NodeId,
-    pub(crate) reason: String,
     /// Whether the failure has already counted against the worker.
     pub(crate) is_counted: bool,
 }
@@ -53,7 +52,6 @@ impl ShardHealth {
         &mut self,
         worker: NodeId,
         is_new_attempt: bool,
-        reason: &str,
         now: MonoTime,
         rng: &mut Rng,
     ) -> bool {
@@ -61,8 +59,7 @@ impl ShardHealth {
         // these failures counts.
         let is_counted = self.failing.is_none() && (is_new_attempt || self.failed_on.is_empty());
         if is_counted || !self.failed_on.contains(&worker) {
-            let failure = UnconfirmedFailure { worker, reason: reason.to_owned(), is_counted };
-            push_bounded(&mut self.unconfirmed, failure);
+            push_bounded(&mut self.unconfirmed, UnconfirmedFailure { worker, is_counted });
         }
         push_bounded(&mut self.failed_on, worker);
         self.failing = Some((self.failing.map_or(now, |(first, _)| first), now));

@@ -166,7 +166,7 @@ fn a_crash_loop_needs_two_losses_that_another_worker_survives() {
 fn a_corrupt_shard_counts_once_and_only_a_new_worker_confirms_its_failures() {
     let mut health = ShardHealth::default();
     let counted =
-        [1, 2, 1, 2].map(|id| health.on_failure(NodeId(id), true, "", at(0), &mut Rng::new(0)));
+        [1, 2, 1, 2].map(|id| health.on_failure(NodeId(id), true, at(0), &mut Rng::new(0)));
     assert_eq!(counted, [true, false, false, false]);
 
     assert_eq!(health.clone().on_served(NodeId(2)), []);
@@ -193,6 +193,22 @@ fn a_crash_involves_the_unsettled_shards_unless_a_repeated_one_explains_it() {
 
     activity.set_announced(shard(2), true);
     assert_eq!(involvements(&activity), [None, Some(Involvement::Unrelated), alone(None)]);
+}
+
+#[test]
+fn a_crash_reads_a_bounded_number_of_failures_but_finds_a_late_opening_shard() {
+    let activity = Activity::default();
+    let lookups = std::cell::Cell::new(0);
+    let crash_delay_of = |_| {
+        lookups.set(lookups.get() + 1);
+        None
+    };
+
+    activity.to_crash((0..200_000).map(|index| (shard(index), true)), crash_delay_of);
+    assert!(lookups.get() < 100_000);
+
+    let owned = (0..200_000).map(|index| (shard(index), index == 199_999));
+    assert!(activity.to_crash(owned, crash_delay_of).shards().eq([shard(199_999)]));
 }
 
 #[test]
@@ -368,12 +384,12 @@ fn a_shard_that_forgets_its_failures_tries_the_workers_again_without_a_long_back
     let mut shard = ShardHealth::default();
     let rng = &mut Rng::new(1);
     for _ in 0..20 {
-        shard.on_failure(NodeId(1), true, "", at(0), rng);
+        shard.on_failure(NodeId(1), true, at(0), rng);
     }
     assert!(!shard.is_due(at(7)));
 
     shard.forget_workers();
-    shard.on_failure(NodeId(2), true, "", at(10), rng);
+    shard.on_failure(NodeId(2), true, at(10), rng);
     assert!(shard.is_due(at(10)));
     assert_eq!(shard.failed_on(), [NodeId(2)]);
 }

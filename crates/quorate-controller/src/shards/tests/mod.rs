@@ -231,7 +231,7 @@ fn apply(cluster: &mut Cluster<'_>, fact: Fact) -> Result<(), EarlyReturn> {
         }
         FailedOn(id, seconds) => {
             let health = state(cluster).shard_mut(shard(0));
-            health.on_failure(NodeId(id), true, "", ago(seconds), &mut Rng::new(0));
+            health.on_failure(NodeId(id), true, ago(seconds), &mut Rng::new(0));
         }
         History(suspicion, failed_tests) => edit_failure(cluster, |failure| {
             failure.crash_history = vec![suspicion as u8, 0, 0, failed_tests, 0, 0].into();
