@@ -275,6 +275,7 @@ proptest! {
         let mut last: Option<(RequestNumber, AlterPartitionRequest)> = None;
         let mut pending = BTreeSet::new();
         let finish = [ManagerEvent::Wait, ManagerEvent::Respond(0), ManagerEvent::Wait, ManagerEvent::Respond(0)];
+
         for step in steps.into_iter().chain(finish) {
             match step {
                 ManagerEvent::Submit(n) => {
@@ -312,6 +313,7 @@ proptest! {
                     manager.tick(now);
                 }
             }
+
             while let Some(output) = manager.poll() {
                 match output {
                     IsrOutput::Send { id, request } => {

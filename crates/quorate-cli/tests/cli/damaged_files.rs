@@ -356,10 +356,12 @@ fn invalid_additional_log_directories_are_rejected() {
         fs::copy(data.file("meta.properties"), dir.join("meta.properties")).unwrap();
         DataDir { dir }
     };
+
     let other_id = "directory.id=MvDxzVmcRsaTz33bUuRU6A";
     used.assert_starts(&[], |data| {
         add_second(data, "data,data2").set_property("directory.id", other_id);
     });
+
     used.assert_start_fails(&["data2 does not exist; mount its disk"], |data| {
         fs::remove_dir_all(add_second(data, "data,data2").dir).unwrap();
     });
@@ -369,6 +371,7 @@ fn invalid_additional_log_directories_are_rejected() {
             fs::remove_file(add_second(data, "data,data2").file("meta.properties")).unwrap();
         },
     );
+
     used.assert_start_fails(&["have the same directory.id="], |data| {
         drop(add_second(data, "data,data2"))
     });
@@ -377,6 +380,7 @@ fn invalid_additional_log_directories_are_rejected() {
         second.set_property("directory.id", other_id);
         second.set_property("cluster.id", "cluster.id=x");
     });
+
     used.assert_start_fails(
         &["data/__cluster_metadata-0 contains a metadata log", "set metadata.log.dir=data"],
         |data| {
