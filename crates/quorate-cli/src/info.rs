@@ -3,14 +3,15 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate::metadata::directory::StoredMetadata;
 use quorate::settings::{ControllerSettings, SecuritySettings};
 use quorate::storage::vfs::OsVfs;
 use quorate::storage::{MetaProperties, StorageError, file_names};
+use quorate::types::Offset;
 use quorate_runtime::LogDirectory;
 
 use crate::output;
 use crate::settings_source::load_settings;
+use crate::snapshot::read_directory;
 
 /// Show whether the directories of a controller are formatted, and for which cluster and node.
 ///
@@ -101,7 +102,7 @@ fn metadata_problems(dir: &Path) -> Vec<String> {
     if !dir.join(file_names::METADATA_PARTITION_DIR).is_dir() {
         return Vec::new();
     }
-    match StoredMetadata::read(&OsVfs, dir) {
+    match read_directory(dir, Offset(i64::MAX)) {
         Ok(found) => found.problems,
         Err(error) => vec![error.to_string()],
     }

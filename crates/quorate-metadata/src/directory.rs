@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use quorate_protocol::batch::BatchView;
+use quorate_storage::LogFiles;
 pub use quorate_storage::StorageError;
 pub use quorate_storage::vfs::OsVfs;
 use quorate_storage::vfs::Vfs;
-use quorate_storage::{LogFiles, LogSource, RepairNote};
 use quorate_types::{ControlRecord, Offset, OffsetAndEpoch, VoterSet};
 
 use crate::{InvalidRecords, LoadedSnapshot, Loader, MetadataImage, SnapshotLoader, decode_batch};
@@ -68,21 +68,11 @@ impl StoredMetadata {
     ) -> Result<StoredMetadata, StorageError> {
         let first = read_files(vfs, dir, end)?;
         if first.problems.is_empty() {
-            return Ok(first);
+            Ok(first)
+        } else {
+            // A running node may have deleted or truncated a file during the read.
+            read_files(vfs, dir, end)
         }
-
-        // A node skips damage that its snapshot covers, so that damage is no problem here either.
-        let is_covered =
-            |note: &RepairNote| matches!(note, RepairNote::DamageBeforeSnapshot { .. });
-        if let Ok(log) = LogSource::open(vfs, dir)
-            && log.state().notes.iter().any(is_covered)
-            && let Ok(found) = read_files(log.vfs(), log.dir(), end)
-        {
-            return Ok(found);
-        }
-
-        // A running node may have deleted or truncated a file during the read.
-        read_files(vfs, dir, end)
     }
 }
 

@@ -15,13 +15,6 @@ use crate::connection::EncryptedStream;
 #[derive(Debug, Clone)]
 pub enum ServerTls {}
 
-impl ServerTls {
-    /// Whether the listener refuses clients that present no trusted certificate.
-    pub fn requires_client_certificate(&self) -> bool {
-        match *self {}
-    }
-}
-
 /// The TLS configuration of connections to other nodes. Needs the feature `tls`.
 #[derive(Debug, Clone)]
 pub enum ClientTls {}

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use quorate::metadata::directory::StoredMetadata;
-use quorate::storage::LogSource;
 use quorate::storage::vfs::OsVfs;
+use quorate::storage::{LogSource, RepairNote, StorageError};
 use quorate::types::Offset;
 
 use crate::output;
@@ -49,7 +49,7 @@ impl Snapshot {
         let found = if LogSource::is_backup(&OsVfs, &show.dir) {
             read_backup(&show.dir, end)?
         } else {
-            StoredMetadata::read_until(&OsVfs, &show.dir, end)?
+            read_directory(&show.dir, end)?
         };
         if show.json {
             output::print_json(&report::snapshot_json(&found));
@@ -61,6 +61,22 @@ impl Snapshot {
         }
         Ok(found.problems.is_empty())
     }
+}
+
+/// The metadata in a log directory, up to an offset. A node skips damage that its snapshot covers,
+/// so that damage is no problem here either.
+pub fn read_directory(dir: &Path, end: Offset) -> Result<StoredMetadata, StorageError> {
+    let found = StoredMetadata::read_until(&OsVfs, dir, end)?;
+
+    let is_covered = |note: &RepairNote| matches!(note, RepairNote::DamageBeforeSnapshot { .. });
+    if !found.problems.is_empty()
+        && let Ok(log) = LogSource::open(&OsVfs, dir)
+        && log.state().notes.iter().any(is_covered)
+        && let Ok(repaired) = StoredMetadata::read_until(log.vfs(), log.dir(), end)
+    {
+        return Ok(repaired);
+    }
+    Ok(found)
 }
 
 /// The metadata in a backup, up to an offset.

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use quorate::metadata::directory::{OsVfs, StoredMetadata};
+use quorate::storage::LogSource;
 use tempfile::TempDir;
 
 use crate::data_dir::{DataDir, batch_positions, copy_directory, flip_bit, truncate_file};
@@ -97,7 +98,8 @@ impl StoppedController {
     #[track_caller]
     fn config_count(&self, directory: &str) -> usize {
         self.succeed(&format!("snapshot show {directory}"));
-        let image = StoredMetadata::read(&OsVfs, &self.directory().join(directory)).unwrap().image;
+        let log = LogSource::open(&OsVfs, &self.directory().join(directory)).unwrap();
+        let image = StoredMetadata::read(log.vfs(), log.dir()).unwrap().image;
         KEYS.iter().filter(|key| image.configs().cluster_config(key).is_some()).count()
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quorate_metadata::directory::StoredMetadata;
 use quorate_runtime::{DirectoryError, LogDirectory, StartError};
 use quorate_storage::vfs::{LockGuard, OsVfs, Vfs};
-use quorate_storage::{MetaProperties, StorageError, file_names};
+use quorate_storage::{LogSource, MetaProperties, StorageError, file_names};
 use quorate_types::{DirectoryId, NodeId};
 
 /// Keeps other nodes out of a directory until all clones are dropped.
@@ -85,7 +85,13 @@ impl CheckedDirectories {
         let Some(path) = self.without_id.first() else {
             return Ok(());
         };
-        let image = match StoredMetadata::read(&OsVfs, metadata_log_dir) {
+
+        // The source skips damage that a snapshot covers, after which the registration may follow.
+        let stored = match LogSource::open(&OsVfs, metadata_log_dir) {
+            Ok(log) => StoredMetadata::read(log.vfs(), log.dir()),
+            Err(_) => StoredMetadata::read(&OsVfs, metadata_log_dir),
+        };
+        let image = match stored {
             Ok(stored) => stored.image,
             Err(StorageError::NoLog { .. }) => return Ok(()),
             Err(error) => return Err(error.into()),
