@@ -13,7 +13,7 @@ use quorate_types::{NodeId, WallTime};
 use super::candidates::NoOwner;
 use super::health::suspect::CrashHistory;
 use super::workers::{WorkerLocation, WorkerState};
-use super::{ShardLeaderState, WorkerRank, phase_of};
+use super::{MAX_FAILING_SHARDS, ShardLeaderState, WorkerRank, phase_of};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::partitions::active_brokers::ActiveBrokers;
 use crate::records::version_0_record;
@@ -42,6 +42,13 @@ pub(super) fn count_failure<C: ControllerContext>(
     let is_only_shard = proposal.image().topics().broker_counts(worker).replicas <= 1;
     let is_opening = matches!(phase, ShardPhase::Opening { .. });
 
+    // A shard that was forgotten for lack of room must not count as healthy, or one corrupt shard
+    // would suspend one worker after another.
+    let known = &proposal.managers().shards.shards;
+    let is_forgotten = known.len() >= MAX_FAILING_SHARDS
+        && !known.contains_key(&id)
+        && proposal.image().shard_failure(id).is_some();
+
     let state = &mut proposal.managers_mut().shards;
     let is_untrusted = state.worker_rank(worker) != WorkerRank::Trusted;
     let is_counted =
@@ -52,7 +59,7 @@ pub(super) fn count_failure<C: ControllerContext>(
     if is_opening {
         health.on_open_ended(false, now);
     }
-    if is_counted {
+    if is_counted && !is_forgotten {
         health.on_failure(is_only_shard && is_untrusted, now);
     } else {
         health.on_shared_failure(now);

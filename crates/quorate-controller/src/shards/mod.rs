@@ -86,7 +86,7 @@ use crate::partitions::push_partition_change;
 const MAX_SHARDS_READ_AT_ACTIVATION: usize = 100_000;
 
 /// The recent failures of at most this many shards are remembered, in about 100 MB. A shard that is
-/// forgotten is only retried sooner.
+/// forgotten is retried without a backoff, also on a worker where it has failed.
 const MAX_FAILING_SHARDS: usize = 250_000;
 
 /// The shard manager of the controller `C`. It has no state of its own.
