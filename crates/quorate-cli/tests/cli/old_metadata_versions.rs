@@ -126,14 +126,19 @@ fn a_command_that_knows_only_a_standby_says_to_list_all_controllers() {
         assert!(run_quorate(cluster.path(), &Vec::from_iter(format.split(' '))).status.success());
         cluster.start(id);
     }
-    let leader = cluster.status()["leaderId"].as_u64().unwrap() as usize;
-    let standby = cluster.ports[leader % 3];
 
+    // On a busy machine, the standby can miss the short timeout, or become the leader.
     for command in ["topics elect", "brokers unregister 9"] {
-        let command = format!("{command} --timeout 1 --bootstrap-controller localhost:{standby}");
-        let output = run_quorate(cluster.path(), &Vec::from_iter(command.split(' ')));
-        let errors = String::from_utf8(output.stderr).unwrap();
-        assert!(errors.contains("list all controllers in --bootstrap-controller"), "{errors}");
+        let mut errors = String::new();
+        let has_advice = wait_until(|| {
+            let leader = cluster.status()["leaderId"].as_u64().unwrap() as usize;
+            let standby = format!("localhost:{}", cluster.ports[leader % 3]);
+            let command = format!("{command} --timeout 1 --bootstrap-controller {standby}");
+            let output = run_quorate(cluster.path(), &Vec::from_iter(command.split(' ')));
+            errors = String::from_utf8(output.stderr).unwrap();
+            errors.contains("list all controllers in --bootstrap-controller")
+        });
+        assert!(has_advice, "{errors}");
     }
     assert_eq!(cluster.run(&["topics", "elect"]).0, Some(0));
 }
