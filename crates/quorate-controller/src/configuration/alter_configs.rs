@@ -17,7 +17,7 @@ use quorate_protocol::messages::alter_configs::{
 use quorate_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
-use quorate_protocol::records::MetadataRecord;
+use quorate_protocol::records::{MetadataRecord, NoOpRecord};
 use quorate_types::{ErrorCode, NodeId};
 
 use super::TopicConfigKeys;
@@ -30,7 +30,7 @@ use super::validate_configs::{
 use crate::quorum_controller::Proposal;
 use crate::quorum_controller::error_responses::config_resource_response;
 use crate::quorum_controller::steps::RequestSteps;
-use crate::records::config_record;
+use crate::records::{config_record, version_0_record};
 use crate::{ApiError, QuorumController, RequestContext};
 
 /// One request can name thousands of keys.
@@ -215,6 +215,10 @@ fn alter_each_resource<R: NamedResource>(
                 for (name, value) in &values {
                     proposal.push(config_record(&target, name, value.as_deref()))?;
                 }
+                if values.contains_key(MIN_INSYNC_REPLICAS) {
+                    let topic = (target.kind == ConfigKind::TOPIC).then_some(&*target.name);
+                    controller.replication().spend_budget_for_elrs(proposal, topic);
+                }
                 if !pass.is_dry_run {
                     warn_of_ignored_values(&target, &values);
                 }
@@ -227,7 +231,9 @@ fn alter_each_resource<R: NamedResource>(
 
     let steps = RequestSteps::resume(proposal)
         .unwrap_or_else(|| plan_steps(proposal, resources, validate_only));
-    let done = steps.run(proposal, handle, |proposal| clear_affected_elrs(controller, proposal))?;
+    let done = steps.run(proposal, handle, |proposal, pass| {
+        clear_affected_elrs(controller, proposal, pass.is_dry_run)
+    })?;
     Ok(done.final_pass.results)
 }
 
@@ -279,6 +285,7 @@ fn validation_budget(
 fn clear_affected_elrs(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
+    is_dry_run: bool,
 ) -> Result<(), EarlyReturn> {
     let mut topics = Vec::new();
     for record in proposal.records() {
@@ -291,7 +298,13 @@ fn clear_affected_elrs(
     }
 
     for topic in topics {
-        controller.replication().clear_elr(proposal, topic.as_deref())?;
+        // A dry run needs only the number of records. It leaves the ELRs, so a client could make
+        // the controller clear them again and again.
+        if is_dry_run && proposal.state().features().is_elr_enabled() {
+            proposal.push(version_0_record(NoOpRecord::default()))?;
+        } else {
+            controller.replication().clear_elr(proposal, topic.as_deref())?;
+        }
     }
     Ok(())
 }

@@ -67,7 +67,7 @@ impl<R: Send + 'static, S: Send + 'static> RequestSteps<R, S> {
         mut self,
         proposal: &mut Proposal<'_>,
         mut handle: impl FnMut(&mut Proposal<'_>, &mut S, usize) -> Result<R, EarlyReturn>,
-        end_batch: impl FnOnce(&mut Proposal<'_>) -> Result<(), EarlyReturn>,
+        end_batch: impl FnOnce(&mut Proposal<'_>, &S) -> Result<(), EarlyReturn>,
     ) -> Result<RequestSteps<R, S>, EarlyReturn> {
         let max_records = proposal.remaining_batch_records();
 
@@ -77,7 +77,7 @@ impl<R: Send + 'static, S: Send + 'static> RequestSteps<R, S> {
         {
             pass.results.push(handle(proposal, &mut pass.state, *position)?);
         }
-        end_batch(proposal)?;
+        end_batch(proposal, &pass.state)?;
         pass.record_count += proposal.records().len();
         let is_complete = pass.results.len() == self.wanted.len();
 

@@ -13,8 +13,8 @@ use crate::error::ItemError;
 use crate::partitions::push_partition_change;
 use crate::records::{clear_elr_record, config_record};
 
-/// Looking for an ELR in this many partitions takes about as long as a record.
-const SCANNED_PARTITIONS_PER_BUDGET_UNIT: usize = 256;
+/// Clearing the ELRs of this many partitions takes about as long as a record.
+const CLEARED_PARTITIONS_PER_BUDGET_UNIT: usize = 8;
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Sets a configuration of a topic, or deletes it if there is no value. A change of
@@ -41,9 +41,25 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         proposal.push_metadata(config_record(&ConfigResource::topic(topic), key, value))?;
         if key == MIN_INSYNC_REPLICAS {
+            self.spend_budget_for_elrs(proposal, Some(topic));
             self.clear_elr(proposal, Some(topic))?;
         }
         Ok(())
+    }
+
+    /// Spends the budget for [clearing](Self::clear_elr) the ELRs of one topic, or of all topics.
+    /// That is one record, but during a rolling restart it can change every partition.
+    pub(crate) fn spend_budget_for_elrs(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        topic: Option<&str>,
+    ) {
+        let topics = proposal.image().topics();
+        let partition_count = match topic {
+            Some(name) => topics.by_name(name).map_or(0, |topic| topic.partition_count()),
+            None => topics.partition_count(),
+        };
+        proposal.spend_budget(partition_count / CLEARED_PARTITIONS_PER_BUDGET_UNIT);
     }
 
     /// Clears the ELRs of one topic, or of all topics. Call this method in the same batch as a
@@ -57,14 +73,6 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         if !proposal.image().features().is_elr_enabled() {
             return Ok(());
         }
-
-        // Applying the record scans the partitions.
-        let topics = proposal.image().topics();
-        let partition_count = match topic {
-            Some(name) => topics.by_name(name).map_or(0, |topic| topic.partition_count()),
-            None => topics.partition_count(),
-        };
-        proposal.spend_budget(partition_count / SCANNED_PARTITIONS_PER_BUDGET_UNIT);
         proposal.push_metadata(clear_elr_record(topic))
     }
 

@@ -244,6 +244,20 @@ fn changes_of_long_configurations_take_steps_that_each_clear_their_elrs() {
 }
 
 #[test]
+fn a_minimum_isr_changes_in_steps_if_its_topics_have_many_partitions() {
+    let (mut cluster, _) = cluster_with_throttles(0);
+    let names = Vec::from_iter((0..4).map(|number| format!("large-{number}")));
+    for name in &names {
+        assert_eq!(cluster.create_topic(placed_topic(name, 9_000, 1)).error_code, NoError);
+    }
+
+    let from = cluster.node.end();
+    let request = set_each(TOPIC, &names, "min.insync.replicas", "2");
+    let _: IncrementalAlterConfigsResponse = cluster.send_request(request);
+    assert!(cluster.node.log().read(from, cluster.node.end()).len() > 1);
+}
+
+#[test]
 fn more_changes_than_fit_into_a_batch_still_fail_as_a_whole() {
     let mut cluster = TestController::new();
     let from = cluster.node.end();

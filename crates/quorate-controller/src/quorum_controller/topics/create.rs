@@ -84,7 +84,7 @@ pub(crate) fn create_topics(
             Err(error) => failed_topic(&topic.name, &error),
         })
     };
-    let done = steps.run(proposal, handle, |_| Ok(()))?;
+    let done = steps.run(proposal, handle, |_, _| Ok(()))?;
 
     // The configurations are hundreds of times as large as their request. They are added last, so
     // that the paused requests do not hold them.

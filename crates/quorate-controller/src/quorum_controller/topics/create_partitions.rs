@@ -41,7 +41,7 @@ pub(crate) fn create_partitions(
         proposal.spend_budget(placement_budget(proposal));
         Ok(create_partitions_result(&topic.name, error_code_and_message(result)?))
     };
-    let done = steps.run(proposal, handle, |_| Ok(()))?;
+    let done = steps.run(proposal, handle, |_, _| Ok(()))?;
 
     Ok(CreatePartitionsResponse {
         throttle_time_ms: done.final_pass.state.throttle_time_ms(),
