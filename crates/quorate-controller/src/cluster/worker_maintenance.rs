@@ -1,7 +1,6 @@
 //! The periodic task for workers and their shards. It does the work that no report or request
 //! triggers.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
@@ -51,21 +50,29 @@ fn remove_absent_workers<C: ControllerContext>(
     }
 
     // The last owner of an unowned shard stays registered, because routers need its address.
-    // Finding the last owners takes a pass over the unowned shards, so one pass serves all absent
-    // workers, and restarts the retention of each last owner.
+    // Finding the last owners takes a pass over the unowned shards, which can last for many runs.
+    // So one pass serves all absent workers, and restarts the retention of each last owner.
     let is_due = |since| now.since(since) >= ABSENT_WORKER_RETENTION;
     let is_any_due = absent.iter().any(|(_, _, since)| is_due(*since));
-    let last_owners = if is_any_due { image.last_owners() } else { BTreeSet::new() };
 
-    proposal.managers_mut().shards.absent_workers.clear();
+    let image = image.clone();
+    let state = &mut proposal.managers_mut().shards;
+    state.absent_workers = absent.iter().map(|(id, _, since)| (*id, *since)).collect();
+    if !is_any_due {
+        state.last_owner_search = Default::default();
+        return Ok(());
+    }
+    let Some(last_owners) = state.last_owner_search.advance(&image) else {
+        return Ok(());
+    };
+
     for (id, epoch, since) in absent {
-        let since = if last_owners.contains(&id) { now } else { since };
-
         // After a failover, all absent workers are due at once. The next runs remove the rest.
-        if is_due(since) && !proposal.is_budget_spent() {
+        if last_owners.contains(&id) {
+            proposal.managers_mut().shards.absent_workers.insert(id, now);
+        } else if is_due(since) && !proposal.is_budget_spent() {
+            proposal.managers_mut().shards.absent_workers.remove(&id);
             push_unregistration(proposal, id, epoch)?;
-        } else {
-            proposal.managers_mut().shards.absent_workers.insert(id, since);
         }
     }
     Ok(())

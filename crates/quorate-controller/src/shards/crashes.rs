@@ -69,7 +69,7 @@ pub(super) fn record_session_loss<C: ControllerContext>(
     let location = WorkerLocation::of(registered);
 
     let state = &mut proposal.managers_mut().shards;
-    state.session_losses.entry(location).or_default().on_loss(has_survivor, cause, now);
+    state.session_losses_mut(location).on_loss(has_survivor, cause, now);
     state.worker_mut(id).crash = Some(crash);
     if has_shards && !is_known {
         state.crashes.on_crash(died_at, now);

@@ -282,11 +282,13 @@ pub(super) fn end_quarantine<C: ControllerContext>(
 
 /// Whether the shard is unlikely to open without help.
 pub(super) fn keeps_failing(image: &MetadataImage, id: PartitionId) -> bool {
-    image.shard_failure(id).is_some_and(|failure| {
-        failure.is_quarantined()
-            || failure.worker.is_none()
-            || failure.failure_count >= PERSISTENT_FAILURES
-    })
+    image.shard_failure(id).is_some_and(|failure| is_persistent(&failure))
+}
+
+pub(super) fn is_persistent(failure: &ShardFailure) -> bool {
+    failure.is_quarantined()
+        || failure.worker.is_none()
+        || failure.failure_count >= PERSISTENT_FAILURES
 }
 
 /// The failure of a shard in the log, and its crash history. The history is empty if the last crash

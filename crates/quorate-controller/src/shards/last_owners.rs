@@ -8,14 +8,41 @@
 //! So an ordinary failover writes nothing. A successor that is cut off before it opens the shard
 //! does not replace the last owner.
 
+use std::collections::BTreeSet;
+
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::__private::last_owner_record;
-use quorate_metadata::PartitionId;
+use quorate_metadata::__private::{SelectionPosition, last_owner_record, select_chunk};
 use quorate_metadata::shards::{LastOwner, ShardPhase};
+use quorate_metadata::{MetadataImage, PartitionId, Selection};
+use quorate_types::NodeId;
 
 use super::phases::ShardEvent;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::records::version_0_record;
+
+/// One run of the periodic task looks up the last owners of this many shards.
+const MAX_SEARCHED_SHARDS: usize = 10_000;
+
+/// A pass over the unowned shards that collects their last owners.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct LastOwnerSearch {
+    position: SelectionPosition,
+    found: BTreeSet<NodeId>,
+}
+
+impl LastOwnerSearch {
+    /// Continues the pass. At its end, returns the workers that are the last owner of any shard,
+    /// and starts again.
+    pub(crate) fn advance(&mut self, image: &MetadataImage) -> Option<BTreeSet<NodeId>> {
+        let chunk =
+            select_chunk(image.topics(), Selection::Leaderless, self.position, MAX_SEARCHED_SHARDS);
+        let owners = chunk.partitions.iter().filter_map(|(id, _)| image.last_owner(*id));
+        self.found.extend(owners.map(|last| last.worker));
+
+        self.position = chunk.next.unwrap_or_default();
+        chunk.next.is_none().then(|| std::mem::take(&mut self.found))
+    }
+}
 
 /// Call this before pushing the event's record, because that record changes the leader epoch.
 pub(super) fn update_last_owner<C: ControllerContext>(
@@ -43,6 +70,15 @@ pub(super) fn update_last_owner<C: ControllerContext>(
         _ => return Ok(()),
     };
 
+    push_last_owner(proposal, id, last)
+}
+
+/// Stores the last owner of a shard, or with `None` removes it.
+pub(super) fn push_last_owner<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    id: PartitionId,
+    last: Option<LastOwner>,
+) -> Result<(), EarlyReturn> {
     match last_owner_record(proposal.image(), id, last) {
         Some(record) => proposal.push_metadata(version_0_record(record)),
         None => Ok(()),

@@ -11,7 +11,8 @@ use quorate_types::{NodeId, TopicId};
 
 use super::assignment::{Assignments, Backlog, Turn};
 use super::crashes::{allows_groups, revoke_crash};
-use super::failures::forget_common_failures;
+use super::failures::{clear_failure, forget_common_failures};
+use super::last_owners::push_last_owner;
 use super::placement::{current_candidates, spend_budget_for_workers};
 use super::workers::review_workers;
 use super::{
@@ -241,6 +242,13 @@ fn continue_deletions<C: ControllerContext>(
             let phase = ShardPhase::of(&shard);
             cursor.is_done &= phase == ShardPhase::Deleted;
             push_shard_event(proposal, cursor.next, phase, ShardEvent::CloseRequested)?;
+
+            // The removal of the topic would drop these entries too, but for all its shards in one
+            // round, and on every node.
+            if phase == ShardPhase::Deleted {
+                clear_failure(proposal, cursor.next)?;
+                push_last_owner(proposal, cursor.next, None)?;
+            }
         }
 
         if cursor.is_done {

@@ -70,6 +70,7 @@ use self::health::crash_loop::SessionLosses;
 use self::health::shard::ShardHealth;
 use self::health::timeline::CrashTimeline;
 pub(crate) use self::health::worker::WorkerRank;
+use self::last_owners::LastOwnerSearch;
 pub(crate) use self::loads::ReportedLoads;
 pub(crate) use self::maintenance::{end_recovery_lease_wait, find_overdue_workers};
 use self::phases::{ShardEvent, next_phase};
@@ -88,6 +89,10 @@ const MAX_SHARDS_READ_AT_ACTIVATION: usize = 100_000;
 /// The recent failures of at most this many shards are remembered, in about 100 MB. A shard that is
 /// forgotten is retried without a backoff, also on a worker where it has failed.
 const MAX_FAILING_SHARDS: usize = 250_000;
+
+/// The lost sessions of at most this many addresses are remembered. A worker chooses its address,
+/// and can register with a new one after each loss.
+const MAX_LOSS_LOCATIONS: usize = 20_000;
 
 /// The shard manager of the controller `C`. It has no state of its own.
 pub(crate) struct ShardControlManager<'a, C> {
@@ -120,6 +125,8 @@ pub(crate) struct ShardLeaderState {
     pending_last_owners: BTreeMap<PartitionId, LastOwner>,
     /// Since when each worker with a generated id has had no session.
     pub(crate) absent_workers: BTreeMap<NodeId, MonoTime>,
+    /// The search for the absent workers that must stay registered.
+    pub(crate) last_owner_search: LastOwnerSearch,
     /// The workers that have sent no heartbeat for half a session timeout. The cluster manager
     /// keeps this set up to date.
     pub(crate) overdue_workers: BTreeSet<NodeId>,
@@ -152,6 +159,7 @@ impl ShardLeaderState {
             cold_start: ColdStart::new(count_active_workers(image), now),
             pending_last_owners: BTreeMap::new(),
             absent_workers: BTreeMap::new(),
+            last_owner_search: LastOwnerSearch::default(),
             overdue_workers: BTreeSet::new(),
         }
     }
@@ -187,6 +195,14 @@ impl ShardLeaderState {
             self.shards.pop_first();
         }
         self.shards.entry(id).or_default()
+    }
+
+    fn session_losses_mut(&mut self, location: WorkerLocation) -> &mut SessionLosses {
+        let losses = &mut self.session_losses;
+        if losses.len() >= MAX_LOSS_LOCATIONS && !losses.contains_key(&location) {
+            losses.pop_first();
+        }
+        losses.entry(location).or_default()
     }
 
     fn worker_mut(&mut self, id: NodeId) -> &mut WorkerState {

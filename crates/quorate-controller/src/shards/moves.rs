@@ -9,7 +9,7 @@ use quorate_types::{ErrorCode, NodeId, TopicId, catch_panic};
 
 use super::assignment::{Assignments, Turn};
 use super::crashes::{other_workers, record_crash, record_session_loss};
-use super::failures::{current_failure, end_quarantine, keeps_failing};
+use super::failures::{current_failure, end_quarantine, is_persistent};
 use super::placement::{current_candidates, spend_budget_for_workers};
 use super::{ShardControlManager, ShardEvent, phase_of, push_shard_event, shard_event_record};
 use crate::context::{ControllerContext, ManagerProposal};
@@ -119,17 +119,15 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         topic: TopicId,
     ) -> Result<(), EarlyReturn> {
         let image = proposal.image().clone();
-        for (index, shard) in
-            image.topics().by_id(topic).into_iter().flat_map(|topic| topic.partitions())
-        {
+        let failing = image.shard_failures(topic).filter(|(_, failure)| is_persistent(failure));
+        for (index, _) in failing {
             if proposal.remaining_batch_records() == 0 {
                 break;
             }
 
             let id = PartitionId::new(topic, index);
-            let phase = ShardPhase::of(&shard);
-            if phase == ShardPhase::Unowned && keeps_failing(&image, id) {
-                push_shard_event(proposal, id, phase, ShardEvent::Abandoned)?;
+            if phase_of(&image, id) == Some(ShardPhase::Unowned) {
+                push_shard_event(proposal, id, ShardPhase::Unowned, ShardEvent::Abandoned)?;
             }
         }
         Ok(())

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use quorate_metadata::shards::ShardPhase;
 use quorate_protocol::extensions::ShardReport;
-use quorate_types::NodeId;
+use quorate_protocol::records::MetadataRecord;
+use quorate_types::{ErrorCode, NodeId};
 
 use crate::shards::{SESSION, Shards, open, opening};
 
@@ -66,4 +67,51 @@ fn a_worker_that_has_released_its_shard_is_no_last_owner() {
 
     cluster.run(2 * SESSION, &[]);
     assert_eq!((cluster.phase(0), last_owner(&cluster)), (ShardPhase::Unowned, None));
+}
+
+#[test]
+fn the_entries_of_abandoned_shards_are_removed_before_their_topic() {
+    let mut cluster = Shards::new(2, 1);
+    cluster.run(2 * SESSION, &[1]);
+    cluster.0.set_topic_config("t", "quorate.placement.pool", "missing=label");
+    cluster.run(2 * SESSION, &[]);
+    cluster.add_worker(2);
+    cluster.run(SESSION, &[2]);
+    assert_eq!((entry_count(&cluster), cluster.failure(0).is_some()), (2, true));
+
+    cluster.delete();
+    cluster.delete();
+    let from = cluster.0.node.end();
+    cluster.run(SESSION, &[2]);
+    assert!(cluster.0.image().topics().is_empty());
+
+    // With a million shards, the removal of the topic would otherwise take seconds on every node.
+    let batches = cluster.0.node.log().read(from, cluster.0.node.end());
+    let records = batches.iter().flat_map(|batch| batch.records.iter());
+    let removals = records.filter(
+        |record| matches!(&record.data, MetadataRecord::TableEntry(entry) if entry.value.is_none()),
+    );
+    assert_eq!(removals.count(), 4);
+}
+
+#[test]
+fn a_last_owner_is_found_behind_more_shards_than_one_run_searches() {
+    let mut cluster = settled(1);
+    cluster.run(2 * SESSION, &[]);
+    for (name, count) in [("first", 6_000), ("second", 6_000), ("last", 1)] {
+        assert_eq!(cluster.create(name, count, 1), ErrorCode::None);
+    }
+
+    // Worker 2 gets only the last shard, and worker 3 gets none.
+    for name in ["t", "first", "second"] {
+        cluster.0.set_topic_config(name, "quorate.placement.pool", "missing=label");
+    }
+    cluster.add_worker(2);
+    cluster.run(SESSION, &[2]);
+    cluster.open_all(2);
+    assert_eq!(cluster.register_worker(3), ErrorCode::None);
+
+    cluster.run(LONG_TIME, &[]);
+    let registered = cluster.0.image().brokers().map(|worker| worker.id.0);
+    assert_eq!(Vec::from_iter(registered), [1, 2]);
 }

@@ -66,9 +66,19 @@ impl Tables {
         &'a self,
         table: &str,
     ) -> impl Iterator<Item = (&'a TableKey, &'a TableValue)> + use<'a> {
-        let first = TableKey::new(table, &[]);
-        let table = first.table.clone();
-        self.entries.range(first..).take_while(move |(key, _)| key.table == table)
+        self.entries_with_prefix(table, &[])
+    }
+
+    /// The entries of one table whose keys begin with these bytes.
+    pub(crate) fn entries_with_prefix<'a>(
+        &'a self,
+        table: &str,
+        prefix: &[u8],
+    ) -> impl Iterator<Item = (&'a TableKey, &'a TableValue)> + use<'a> {
+        let first = TableKey::new(table, prefix);
+        let entries = self.entries.range(first.clone()..);
+        entries
+            .take_while(move |(key, _)| key.table == first.table && key.key.starts_with(&first.key))
     }
 
     /// The entries that belong to a topic, by table and key.

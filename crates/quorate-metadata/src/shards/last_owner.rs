@@ -4,8 +4,6 @@
 //! while the routers do not, the workers can keep serving, provided that the routers keep asking
 //! them. The last owners are in the log, so that a router that starts meanwhile finds them too.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use quorate_protocol::codec::{Message, Reader};
 use quorate_protocol::extensions::LastOwnerData;
@@ -44,21 +42,6 @@ impl MetadataImage {
         // A worker that has returned follows the log again, which ends its old grants.
         let is_absent = self.broker(last.worker)?.fenced;
         (is_unowned && !is_quarantined && is_absent).then_some(last)
-    }
-
-    /// The workers that are the [last owner](Self::last_owner) of any shard.
-    pub fn last_owners(&self) -> BTreeSet<NodeId> {
-        let mut workers = BTreeSet::new();
-        for (entry, value) in self.tables().entries(LAST_OWNERS) {
-            // The lookups are slow, and one shard of each worker is enough.
-            if decode(&value.bytes).is_some_and(|last| !workers.contains(&last.worker))
-                && let Some((topic, index)) = value.topic.zip(entry.key.last_chunk())
-            {
-                let shard = PartitionId::new(topic, i32::from_be_bytes(*index));
-                workers.extend(self.last_owner(shard).map(|last| last.worker));
-            }
-        }
-        workers
     }
 }
 

@@ -348,6 +348,15 @@ impl MetadataImage {
         ShardFailure::decode(&self.tables().get(SHARD_FAILURES, &shard_key(shard))?.bytes)
     }
 
+    /// The [failures](Self::shard_failure) of a topic's shards, by their indexes.
+    pub fn shard_failures(&self, topic: TopicId) -> impl Iterator<Item = (i32, ShardFailure)> {
+        let entries = self.tables().entries_with_prefix(SHARD_FAILURES, topic.0.as_bytes());
+        entries.filter_map(|(entry, value)| {
+            let index = i32::from_be_bytes(*entry.key.last_chunk()?);
+            Some((index, ShardFailure::decode(&value.bytes)?))
+        })
+    }
+
     /// Whether any shard has a [failure](Self::shard_failure).
     pub fn has_shard_failures(&self) -> bool {
         self.tables().entries(SHARD_FAILURES).next().is_some()

@@ -119,7 +119,7 @@ fn a_last_owner_counts_only_while_it_is_absent_and_its_shard_waits_for_a_worker(
     let record = last_owner_record(&image, shard(), Some(last)).unwrap();
     assert!(describe(&record).contains("worker 1"));
     apply(&mut image, record).unwrap();
-    assert_eq!((image.last_owner(shard()), image.last_owners()), (Some(last), [OWNER].into()));
+    assert_eq!(image.last_owner(shard()), Some(last));
 
     for record in [
         enter(ShardPhase::Opening { owner: TARGET }),
@@ -127,7 +127,7 @@ fn a_last_owner_counts_only_while_it_is_absent_and_its_shard_waits_for_a_worker(
         UnfenceBrokerRecord { id: 1, epoch: 1, ..Default::default() }.into(),
         last_owner_record(&image, shard(), None).unwrap().into(),
     ] {
-        assert_eq!(image_after(&image, [record.clone()]).last_owners(), [].into(), "{record:?}");
+        assert_eq!(image_after(&image, [record.clone()]).last_owner(shard()), None, "{record:?}");
     }
 }
 

@@ -285,3 +285,12 @@ fn a_new_controller_restores_the_health_of_a_worker_from_the_log() {
     ];
     check(&[Trusted(1)], rank_after_10_seconds, table);
 }
+
+#[test]
+fn a_worker_with_ever_new_addresses_leaves_a_bounded_history() {
+    let mut state = ShardLeaderState::new(&MetadataImage::default(), MonoTime::ZERO);
+    for number in 0..50_000 {
+        state.session_losses_mut(WorkerLocation::Address(number.to_string()));
+    }
+    assert!(state.session_losses.len() <= 20_000);
+}

@@ -324,7 +324,7 @@ fn worker<'a>(cluster: &'a mut Cluster<'_>, id: WorkerId) -> &'a mut WorkerState
 
 fn losses<'a>(cluster: &'a mut Cluster<'_>, id: WorkerId) -> &'a mut SessionLosses {
     let location = WorkerLocation::of(cluster.image().broker(NodeId(id)).unwrap());
-    state(cluster).session_losses.entry(location).or_default()
+    state(cluster).session_losses_mut(location)
 }
 
 /// The phase of shard 0.
