@@ -19,6 +19,10 @@ use super::{
     missing_topic_error,
 };
 
+/// A page ends after this many topics that do not exist. They have no partitions, but each costs
+/// eight checks of permissions.
+const MAX_UNKNOWN_TOPICS: usize = 2_000;
+
 impl MetadataCache {
     /// Handles DescribeTopicPartitions.
     pub fn describe_topic_partitions(
@@ -44,6 +48,7 @@ impl MetadataCache {
             view: ListenerView { image: self.image(), listener: client.listener },
             client,
             remaining_partitions: usize::try_from(limit).unwrap_or(0).max(1),
+            unknown_count: 0,
             response: DescribeTopicPartitionsResponse::default(),
         };
         let start = |name: &str| {
@@ -97,6 +102,7 @@ struct TopicsPage<'a> {
     client: &'a ClientContext<'a>,
     /// The number of partitions that still fit.
     remaining_partitions: usize,
+    unknown_count: usize,
     response: DescribeTopicPartitionsResponse,
 }
 
@@ -140,15 +146,17 @@ impl TopicsPage<'_> {
         let mut topic = topic_without_partitions(name, missing_topic_error(name));
         topic.topic_authorized_operations = self.client.authorizer.topic_operations(name);
         self.response.topics.push(topic);
+        self.unknown_count += 1;
         true
     }
 
     /// Whether the page is full. If so, the next page starts with this topic.
     fn end_page_if_full(&mut self, name: &str) -> bool {
-        if self.remaining_partitions == 0 {
+        let is_full = self.remaining_partitions == 0 || self.unknown_count == MAX_UNKNOWN_TOPICS;
+        if is_full {
             self.response.next_cursor = Some(cursor_at(name, 0));
         }
-        self.remaining_partitions == 0
+        is_full
     }
 
     fn describe_partition(

@@ -32,6 +32,10 @@ const MAX_DESCRIBED_CONFIGS: usize = 100_000;
 /// replicas can have 64 KB, and a request can name that topic again and again.
 const MAX_DESCRIBED_BYTES: usize = 4 << 20;
 
+/// A resource that is denied or unknown has cost a search of the ACLs, and counts like this many
+/// configurations.
+const KEYS_PER_FAILED_RESOURCE: usize = 5;
+
 /// The work for a response so far.
 #[derive(Default)]
 struct DescribedWork {
@@ -40,6 +44,19 @@ struct DescribedWork {
     stored_bytes: usize,
     topic_defaults: DefaultEntries,
     group_defaults: DefaultEntries,
+}
+
+impl DescribedWork {
+    fn check_limits(&self) -> Result<(), ApiError> {
+        if self.key_count < MAX_DESCRIBED_CONFIGS && self.stored_bytes < MAX_DESCRIBED_BYTES {
+            return Ok(());
+        }
+        let message = format!(
+            "The request names too many resources to be described at a time. A response covers \
+             {MAX_DESCRIBED_CONFIGS} configurations and {MAX_DESCRIBED_BYTES} bytes of values."
+        );
+        Err(ApiError::new(ErrorCode::PolicyViolation, message))
+    }
 }
 
 /// The entry of each key for a resource that does not set the key, or `None` if the key is hidden
@@ -76,7 +93,9 @@ pub fn describe_configs(
         let operation = AclOperation::DESCRIBE_CONFIGS;
         let name = &resource.resource_name;
         let kind = ConfigKind(resource.resource_type);
-        let described = check_config_permission(&context.authorizer, operation, kind, name)
+        let described = work
+            .check_limits()
+            .and_then(|()| check_config_permission(&context.authorizer, operation, kind, name))
             .and_then(|()| describe_resource(context, resource, &mut work));
 
         let (error_code, error_message, configs) = match described {
@@ -86,7 +105,10 @@ pub fn describe_configs(
                 }
                 (ErrorCode::None, Some(String::new()), configs)
             }
-            Err(error) => (error.code, error.message, Vec::new()),
+            Err(error) => {
+                work.key_count += KEYS_PER_FAILED_RESOURCE;
+                (error.code, error.message, Vec::new())
+            }
         };
 
         DescribeConfigsResult {
@@ -127,14 +149,6 @@ fn describe_resource(
     resource: &DescribeConfigsResource,
     work: &mut DescribedWork,
 ) -> Result<Vec<DescribeConfigsResourceResult>, ApiError> {
-    if work.key_count >= MAX_DESCRIBED_CONFIGS || work.stored_bytes >= MAX_DESCRIBED_BYTES {
-        let message = format!(
-            "The request names too many resources to be described at a time. A response covers \
-             {MAX_DESCRIBED_CONFIGS} configurations and {MAX_DESCRIBED_BYTES} bytes of values."
-        );
-        return Err(ApiError::new(ErrorCode::PolicyViolation, message));
-    }
-
     let is_wanted = |name: &str| match &resource.configuration_keys {
         Some(keys) if !keys.is_empty() => keys.iter().any(|key| key == name),
         _ => true,

@@ -52,6 +52,12 @@ pub(super) fn authorize(acls: &Acls, action: Action<'_>) -> AuthorizationResult 
     let mut is_allowed = false;
     let mut has_acls = false;
     for (pattern_type, name) in literals.chain(prefixes) {
+        // Most patterns have no ACL, and one request can need 100,000 checks.
+        if acls.for_pattern(resource_type, pattern_type, name).next().is_none() {
+            continue;
+        }
+        has_acls = true;
+
         let can_allow = !is_reserved || is_reserved_resource(resource_type, name);
         for principal in [principal, WILDCARD_PRINCIPAL] {
             for acl in acls.for_principal(resource_type, pattern_type, name, principal) {
@@ -62,8 +68,6 @@ pub(super) fn authorize(acls: &Acls, action: Action<'_>) -> AuthorizationResult 
                 }
             }
         }
-        let mut entries = acls.for_pattern(resource_type, pattern_type, name);
-        has_acls = has_acls || entries.next().is_some();
     }
 
     match (is_allowed, has_acls || is_reserved) {

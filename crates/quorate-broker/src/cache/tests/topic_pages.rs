@@ -126,6 +126,22 @@ fn an_invalid_cursor_is_an_error_for_each_topic() {
 }
 
 #[test]
+fn thousands_of_unknown_topics_take_several_pages() {
+    let cache = cache_from_log(&log_with_three_topics());
+    let client = ClientContext::unrestricted(PLAINTEXT, 0);
+    let names = Vec::from_iter((0..2_001).map(|number| format!("missing-{number:04}")));
+    let names = Vec::from_iter(names.iter().map(String::as_str));
+
+    let first = cache.describe_topic_partitions(&client, &paged_request(&names, 1, None));
+    let (topics, cursor) = topics_and_cursor(&first);
+    assert_eq!((topics.len(), cursor), (2_000, Some(("missing-2000".to_owned(), 0))));
+
+    let request = paged_request(&names, 1, Some(("missing-2000", 0)));
+    let second = cache.describe_topic_partitions(&client, &request);
+    assert_eq!(topics_and_cursor(&second), (vec![("missing-2000".to_owned(), vec![])], None));
+}
+
+#[test]
 fn the_partition_limit_of_the_broker_applies_too() {
     let config = MetadataCacheConfig { max_partitions_per_response: 2, ..Default::default() };
     let mut cache = MetadataCache::new("cluster", config);

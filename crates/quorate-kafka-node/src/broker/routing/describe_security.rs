@@ -175,24 +175,18 @@ pub(super) fn describe_delegation_tokens(
     });
     let client = request.principal().to_string();
     let authorizer = request.authorizer();
-    let is_listed = |(id, token): &(&str, &DelegationToken)| {
-        let principals = || [&token.owner, &token.requester].into_iter().chain(&token.renewers);
-        let is_requested = named
-            .as_ref()
-            .is_none_or(|named| principals().any(|principal| named.contains(principal)));
-        is_requested
-            && (principals().any(|principal| *principal == client)
-                || authorizer.allows(AclOperation::DESCRIBE, ResourceType::DELEGATION_TOKEN, id)
-                || authorizer.allows(
-                    AclOperation::DESCRIBE_TOKENS,
-                    ResourceType::USER,
-                    &token.owner,
-                ))
+    let is_visible = |(id, token): &(&str, &DelegationToken)| {
+        [&token.owner, &token.requester]
+            .into_iter()
+            .chain(&token.renewers)
+            .any(|name| *name == client)
+            || authorizer.allows(AclOperation::DESCRIBE, ResourceType::DELEGATION_TOKEN, id)
+            || authorizer.allows(AclOperation::DESCRIBE_TOKENS, ResourceType::USER, &token.owner)
     };
 
     let mut tokens = Vec::new();
     let mut renewer_bytes = 0;
-    for (id, token) in request.metadata().delegation_tokens().iter().filter(is_listed) {
+    for (id, token) in request.metadata().delegation_tokens().iter().filter(is_visible) {
         let size = |renewer: &String| size_of::<DescribedDelegationTokenRenewer>() + renewer.len();
         let own_bytes: usize = token.renewers.iter().map(size).sum();
         let has_room = renewer_bytes + own_bytes <= MAX_DESCRIBED_RENEWER_BYTES;
@@ -200,7 +194,12 @@ pub(super) fn describe_delegation_tokens(
 
         let is_complete = has_room || own_bytes <= MAX_SHORT_RENEWER_BYTES;
         let renewers = if is_complete { &token.renewers[..] } else { &[] };
-        tokens.extend(describe_token(key, id, token, renewers));
+
+        // The renewers that are left out are not looked up either, which would take seconds.
+        let mut principals = [&token.owner, &token.requester].into_iter().chain(renewers);
+        if named.as_ref().is_none_or(|named| principals.any(|name| named.contains(name))) {
+            tokens.extend(describe_token(key, id, token, renewers));
+        }
     }
     DescribeDelegationTokenResponse { tokens, ..Default::default() }
 }

@@ -7,7 +7,9 @@ use quorate::metadata::authorizer::{
 };
 use quorate::metadata::{AclOperation, MetadataImage, ResourceType};
 use quorate::protocol::messages::alter_user_scram_credentials::ScramCredentialUpsertion;
+use quorate::protocol::messages::create_delegation_token::CreatableRenewers;
 use quorate::protocol::messages::describe_configs::DescribeConfigsResource;
+use quorate::protocol::messages::describe_delegation_token::DescribeDelegationTokenOwner;
 use quorate::protocol::messages::describe_topic_partitions::TopicRequest;
 use quorate::protocol::messages::{
     AlterUserScramCredentialsRequest, CreateDelegationTokenRequest, DescribeAclsRequest,
@@ -413,4 +415,30 @@ fn a_token_is_described_to_its_owner_and_to_those_with_permission() {
         (1, &own.hmac, "alice")
     );
     assert!(admin.send(&DescribeDelegationTokenRequest::default()).unwrap().tokens.is_empty());
+
+    // More renewers than a response covers hide no token from its owner, and no short list.
+    let renewer = |name: &str| CreatableRenewers {
+        principal_type: "User".to_owned(),
+        principal_name: name.to_owned(),
+        ..Default::default()
+    };
+    let create = |renewers| CreateDelegationTokenRequest { renewers, ..Default::default() };
+    for _ in 0..250 {
+        assert!(alice.send(&create(vec![renewer("x"); 2_500])).unwrap().error_code.is_none());
+    }
+    admin.send(&create(vec![renewer("bob")])).unwrap();
+
+    let count_tokens_of = |name: &str| {
+        let owner = DescribeDelegationTokenOwner {
+            principal_type: "User".to_owned(),
+            principal_name: name.to_owned(),
+            ..Default::default()
+        };
+        let owners = Some(vec![owner]);
+        let request = DescribeDelegationTokenRequest { owners, ..Default::default() };
+        admin.send(&request).unwrap().tokens.len()
+    };
+    assert!(eventually(|| count_tokens_of("bob") == 1));
+    assert_eq!(count_tokens_of("alice"), 251);
+    assert!((1..250).contains(&count_tokens_of("x")));
 }
