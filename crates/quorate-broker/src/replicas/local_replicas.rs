@@ -676,17 +676,24 @@ impl LocalReplicas {
             changed.extend(&self.under_replicated);
         }
 
-        // The metadata version decides whether directories are reported, and a broker's
+        // The metadata version decides whether directories are reported, and this broker's
         // configuration sets the default of `min.insync.replicas`.
         let mut affects_all = delta.metadata_version().is_some();
+        let mut moved_nodes = BTreeSet::new();
         for change in delta.configs() {
             let resource = change.resource();
             if resource.kind == ConfigKind::BROKER {
-                // A worker changes its own settings by registering, and has no replicas.
-                let id = resource.name.parse().ok().map(NodeId);
-                let is_worker =
-                    |image: &MetadataImage| id.and_then(|id| image.worker(id)).is_some();
-                affects_all |= !is_worker(delta.before()) && !is_worker(delta.after());
+                // Any node can change its own settings with each heartbeat. Only its address
+                // matters here, and only to its followers.
+                match resource.name.parse().ok().map(NodeId).filter(|id| *id != self.broker) {
+                    Some(other) => {
+                        let address = delta.after().advertised_address(other);
+                        if address != delta.before().advertised_address(other) {
+                            moved_nodes.insert(other);
+                        }
+                    }
+                    None => affects_all = true,
+                }
             } else if resource.kind == ConfigKind::TOPIC
                 && let Some(topic) = delta.after().topics().by_name(&resource.name)
             {
@@ -703,6 +710,12 @@ impl LocalReplicas {
 
         if affects_all {
             return self.update_all_replicas();
+        }
+        if !moved_nodes.is_empty() {
+            let followers = self.replicas.iter().filter(|(_, replica)| {
+                matches!(&replica.role, ReplicaRole::Follower(leader) if moved_nodes.contains(&leader.id))
+            });
+            changed.extend(followers.map(|(id, _)| *id));
         }
         for id in changed {
             self.update_replica(id);

@@ -2,6 +2,10 @@
 
 use quorate_types::ErrorCode;
 
+use quorate_metadata::ConfigKind;
+use quorate_metadata::balancing::REGISTERED_ADDRESS_CONFIG;
+use quorate_protocol::records::{ConfigRecord, MetadataRecord};
+
 use super::*;
 use crate::testing::partition_id;
 
@@ -62,6 +66,27 @@ fn a_replica_is_assigned_again_only_if_its_role_or_epoch_changes() {
     test.log.change_partition(1, 0, &[1], Some(-1));
     assert_eq!(test.publish(), ["idle t-0@3"], "no leader");
     assert!(test.publish().is_empty(), "nothing new");
+}
+
+#[test]
+fn a_new_address_of_a_leader_reaches_only_its_followers() {
+    let mut test = TestReplicas::new();
+    test.log.add_topic(1, "t");
+    test.log.add_partition(1, 0, &[2, 1], &[2, 1]).add_partition(1, 1, &[3, 1], &[3, 1]);
+    test.publish();
+
+    test.log.push_record(MetadataRecord::Config(ConfigRecord {
+        resource_type: ConfigKind::BROKER.0,
+        resource_name: "2".to_owned(),
+        name: REGISTERED_ADDRESS_CONFIG.to_owned(),
+        value: Some("moved:1".to_owned()),
+        ..Default::default()
+    }));
+    assert_eq!(test.publish(), ["follow t-0@0"]);
+
+    let role = &test.storage.replicas[&partition_id(1, 0)].role;
+    let ReplicaRole::Follower(leader) = role else { panic!("{role:?}") };
+    assert_eq!(leader.address.as_deref(), Some("moved:1"));
 }
 
 #[test]
