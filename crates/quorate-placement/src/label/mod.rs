@@ -114,8 +114,8 @@ impl ReplicaPlacer for LabelPlacer {
         let replicas = spec.validate(brokers)?;
         let pool = select_pool(&settings, brokers, replicas).map_err(PlacementError::refused)?;
 
-        let mut placement = WeightedPlacement::new(rng, &settings, &pool);
-        let place_partition = |_| match placement.place(rng, replicas) {
+        let mut placement = WeightedPlacement::new(rng, &settings, &pool, replicas);
+        let place_partition = |_| match placement.place(rng) {
             placed if placed.len() == replicas => Ok(placed),
             placed => Err(PlacementError::refused(format!(
                 "{} permits only {} replica(s) of a partition on the available brokers. Add brokers in other \

@@ -33,6 +33,7 @@ const STRIDE: u128 = 1 << 48;
 /// The state of one call of the placer. Brokers are indexes into `brokers`.
 pub(super) struct WeightedPlacement<'a> {
     brokers: &'a [UsableBroker],
+    replicas: usize,
     /// Whether each broker matches the rule for leaders.
     is_preferred: Vec<bool>,
     /// Whether each broker has a replica of the current partition.
@@ -46,8 +47,13 @@ pub(super) struct WeightedPlacement<'a> {
 }
 
 impl<'a> WeightedPlacement<'a> {
-    /// `brokers` are in the pool and sorted by id.
-    pub fn new(rng: &mut Rng, settings: &Settings, brokers: &'a [UsableBroker]) -> Self {
+    /// `brokers` are in the pool and sorted by id. Each partition is to get `replicas` replicas.
+    pub fn new(
+        rng: &mut Rng,
+        settings: &Settings,
+        brokers: &'a [UsableBroker],
+        replicas: usize,
+    ) -> Self {
         let is_preferred: Vec<bool> = brokers.iter().map(settings.leaders.matcher()).collect();
         let unfenced = (0..brokers.len()).filter(|at| !brokers[*at].fenced);
         let mut leader_candidates: Vec<usize> =
@@ -56,13 +62,16 @@ impl<'a> WeightedPlacement<'a> {
             leader_candidates = unfenced.collect();
         }
 
+        // Only followers need the domains. A shard has none, but can have thousands of candidates.
         let mut levels: Vec<Level> = Vec::new();
-        for level in &settings.spread {
-            let values = brokers.iter().map(|broker| broker.label(&level.label));
-            add_level(&mut levels, values, level.replicas_max);
+        if replicas > 1 {
+            for level in &settings.spread {
+                let values = brokers.iter().map(|broker| broker.label(&level.label));
+                add_level(&mut levels, values, level.replicas_max);
+            }
+            let racks = brokers.iter().map(|broker| broker.rack.as_deref());
+            add_level(&mut levels, racks, usize::MAX);
         }
-        let racks = brokers.iter().map(|broker| broker.rack.as_deref());
-        add_level(&mut levels, racks, usize::MAX);
 
         let all: Vec<usize> = (0..brokers.len()).collect();
         let replica_turns = Turns::new(rng, brokers, &all, |broker| broker.replica_count);
@@ -73,6 +82,7 @@ impl<'a> WeightedPlacement<'a> {
 
         WeightedPlacement {
             brokers,
+            replicas,
             is_preferred,
             is_placed: vec![false; brokers.len()],
             leader_queue: leader_queue.collect(),
@@ -82,16 +92,15 @@ impl<'a> WeightedPlacement<'a> {
         }
     }
 
-    /// The replicas of the next partition. There are fewer than `replicas` if the domains permit no
-    /// more.
-    pub fn place(&mut self, rng: &mut Rng, replicas: usize) -> Vec<NodeId> {
+    /// The replicas of the next partition. There are too few if the domains permit no more.
+    pub fn place(&mut self, rng: &mut Rng) -> Vec<NodeId> {
         let mut next = self.leader_queue.pop().map(|Reverse((_, at))| at);
         if let Some(leader) = next {
             self.leader_turns.advance(rng, leader);
             self.leader_queue.push(Reverse((self.leader_turns.next[leader], leader)));
         }
 
-        let mut placed = Vec::with_capacity(replicas);
+        let mut placed = Vec::with_capacity(self.replicas);
         while let Some(broker) = next {
             placed.push(broker);
             self.is_placed[broker] = true;
@@ -99,7 +108,7 @@ impl<'a> WeightedPlacement<'a> {
             for level in &mut self.levels {
                 level.replica_counts[level.domains[broker]] += 1;
             }
-            next = if placed.len() < replicas { self.next_follower() } else { None };
+            next = if placed.len() < self.replicas { self.next_follower() } else { None };
         }
 
         for &broker in &placed {
