@@ -19,11 +19,12 @@ from tenants.requests import LONGEST, REQUESTS, THROTTLES, entries, new_topic
 from verdicts.controller import SOFTWARE, registration, supported_features
 
 MAX_ROUND_S = 0.25
+MAX_BROKER_REQUEST_S = 1  # a broker handles a request outside its rounds, but on a thread that its sockets need too
 MAX_GROWTH_MIB = 400
 MAX_SHARED_CONFIGS_MIB = 30  # what the replicas of one padded topic may add to a broker
 REPEATS = 100
 MAX_REPEATED_BYTES = 20 << 20
-WORKERS = GROUPS = TOPICS = 10_000
+WORKERS = GROUPS = TOPICS = ACLS = 10_000
 TOKENS = 30_000
 BROKERS = range(100, 200)
 LIBRARY_BROKER = 4
@@ -34,7 +35,7 @@ SESSION_S = 300
 # The quota of rejected requests would spare the server most of the cases, so each case is from another user.
 USERS = [f"u{number}" for number in range(300)]
 
-ACL_ALL, ACL_WRITE, ALLOW, PREFIXED = 2, 4, 3, 4
+ACL_ALL, ACL_WRITE, ALLOW, LITERAL, PREFIXED = 2, 4, 3, 3, 4
 ACL_TOPIC, ACL_GROUP = 2, 3
 REQUEST_TIMED_OUT = 7
 PLAIN = "org.apache.kafka.common.security.plain.PlainLoginModule required"
@@ -53,8 +54,9 @@ SETTINGS = {
 class Store:
     """What the suite has stored, as far as requests refer to it."""
 
-    def __init__(self, cluster_id):
+    def __init__(self, cluster_id, directory):
         self.cluster_id = cluster_id
+        self.directory = directory  # of the controller
         self.brokers = list(BROKERS)
         self.owner = FIRST_WORKER  # of the stored shards
         self.features = self.leader_epoch = None
@@ -66,8 +68,12 @@ class Store:
     def unused_prefix(self):
         return f"t-new{next(self._numbers)}-"
 
-    def unused_worker_id(self):
+    def unused_number(self):
         return 100_000 + next(self._numbers)
+
+    def latest_snapshot(self):
+        offset, epoch = max(path.stem for path in self.directory.glob("**/*-*.checkpoint")).split("-")
+        return {"endOffset": int(offset), "epoch": int(epoch)}
 
     def unreported_shards(self, topic, count):
         return list(itertools.islice(self._shards[topic], count))
@@ -164,6 +170,10 @@ class TenantLimitsSuite:
             with self.connect("admin") as client:
                 client.exchange(list(self.heartbeats.values()))
 
+    def note_violation(self, text):
+        self.violations.append(text)
+        print(f"   {text}", flush=True)
+
     def measure(self, case):
         """Notes the promises that were broken since the last call."""
         with urllib.request.urlopen(f"http://{self.metrics_address}/metrics", timeout=60) as page:
@@ -172,8 +182,7 @@ class TenantLimitsSuite:
 
         # The metric covers at least half a minute, so the same round appears in many readings.
         if seconds > max(MAX_ROUND_S, self.known_round):
-            self.violations.append(f"{case}: a round of {seconds:.2f} s")
-            print(f"   {self.violations[-1]}", flush=True)
+            self.note_violation(f"{case}: a round of {seconds:.2f} s")
         self.known_round = seconds
         self.longest_round = max(self.longest_round, seconds)
 
@@ -204,7 +213,7 @@ class TenantLimitsSuite:
         }  # fmt: skip
         self.quorum = StandaloneController(self.context, node_id, "quorate", SETTINGS | own).start()
         self.server("controller").wait_for("active controller in epoch", 30)
-        self.store = store = Store(self.quorum.cluster_id)
+        self.store = store = Store(self.quorum.cluster_id, self.quorum.node.log_dir)
         store.leader_epoch = int(re.findall(r"active controller in epoch (\d+)", self.server("controller").text())[-1])
 
         def has_shards():
@@ -217,7 +226,7 @@ class TenantLimitsSuite:
         acls.append((ACL_TOPIC, f"quorate:broker:{BROKERS[0]}", ACL_WRITE))
         common = {"resourcePatternType": PREFIXED, "principal": "User:*", "host": "*", "permissionType": ALLOW}
         acls = [{"resourceType": kind, "resourceName": name, "operation": what, **common} for kind, name, what in acls]
-        self.succeed("CreateAcls", [{"creations": acls}], "admin")
+        self.succeed("CreateAcls", [{"creations": acls}, *self.acls_of_other_users()], "admin")
 
         bodies = [registration(store.cluster_id, broker, f"rack-{broker % 3}", store.features) for broker in BROKERS]
         for body in bodies:
@@ -227,6 +236,13 @@ class TenantLimitsSuite:
             body = {"brokerId": broker, "brokerEpoch": store.epochs[broker], "currentMetadataOffset": 1 << 40}
             self.succeed("BrokerHeartbeat", [body], "admin")
             self.heartbeats[broker] = self.encoder.frame("BrokerHeartbeat", body)
+
+    def acls_of_other_users(self):
+        """Each check of a permission searches these too."""
+        common = {"resourceType": ACL_TOPIC, "host": "*", "operation": ACL_ALL, "permissionType": ALLOW}
+        for pattern in (LITERAL, PREFIXED):
+            own = [{"resourceName": f"s-{at}-", "principal": f"User:s{at}"} for at in range(ACLS // 2)]
+            yield {"creations": [acl | common | {"resourcePatternType": pattern} for acl in own]}
 
     def create_topics(self, kind, count, per_request, partitions=1, factor=3, configs=None, brokers=None):
         topics = (new_topic(f"t-{kind}-{at}", partitions, factor, configs, brokers) for at in range(count))
@@ -400,7 +416,13 @@ class TenantLimitsSuite:
         pinger = Pinger(self.connect("admin", at))
         began = time.monotonic()
         with self.connect(at=at) as client:
+            sent_at = time.monotonic()
             has_response = bool(client.exchange([frame]))
+            took = time.monotonic() - sent_at
+
+        case = f"{build.__name__} at the {at} with {arguments}"
+        if at == "broker" and took > MAX_BROKER_REQUEST_S:
+            self.note_violation(f"{case}: a response after {took:.2f} s")
 
         # A request that takes many steps is repeated less often, so that the suite ends.
         affordable = min(MAX_REPEATED_BYTES / len(frame), 0.4 / (time.monotonic() - began))
@@ -410,7 +432,7 @@ class TenantLimitsSuite:
                 client.exchange([frame] * repeats)
 
         slowest = pinger.finish()
-        self.measure(f"{build.__name__} at the {at} with {arguments}")
+        self.measure(case)
         return slowest if has_response else None
 
     def try_scalings(self, builds, at):
@@ -492,6 +514,25 @@ class TenantLimitsSuite:
         check(all(self.peaks[at] <= size + MAX_GROWTH_MIB for at, size in sizes.items()), result)
         return result
 
+    @step("the minimum ISR of a million partitions changes while each of them has an ELR", needs=["stored_values"])
+    def eligible_replicas(self):
+        def change(value, is_dry_run):
+            configs = entries({"min.insync.replicas": value}, configOperation=requests.SET)
+            resources = [requests.resource(self.store, "large", at, 0) | {"configs": configs} for at in range(100)]
+            self.succeed("IncrementalAlterConfigs", [{"resources": resources, "validateOnly": is_dry_run}])
+            self.measure(f"the minimum ISR {value}, dry run: {is_dry_run}")
+
+        change("3", False)
+        for broker in (broker for broker in BROKERS if broker % 3 == 0):
+            body = {"brokerId": broker, "brokerEpoch": self.store.epochs[broker], "wantFence": True}
+            self.succeed("BrokerHeartbeat", [body], "admin")
+            del self.heartbeats[broker]
+        self.measure("fencing a rack")
+
+        change("2", True)
+        change("2", False)
+        return self.conclude("ELRs")
+
     @step("the topics are deleted, the large ones with 100 requests in a row", needs=["stored_values"])
     def deletions(self):
         bodies = [{"topics": [{"name": f"t-large-{at}"}], "timeoutMs": 60_000} for at in range(100)]
@@ -501,22 +542,8 @@ class TenantLimitsSuite:
 
     @step("on a new controller, a million shards open, fail or stay opening, and their worker loses its session twice")
     def many_shards(self):
-        # Beside 10,000 workers, a step moves only a few shards, and this would take hours.
-        if self.broker:
-            self.broker.server.kill()
-        self.server("controller").kill()
-        self.broker, self.heartbeats, self.peaks = None, {}, {"controller": 0}
-        self.start_controller(2)
-
         owner, *others = range(FIRST_WORKER, FIRST_WORKER + 17)
-        self.start_workers([owner])
-        self.create_topics("many", 100, 1, 9900, 1, {"quorate.single.owner": "true"})
-
-        for number, kind in enumerate([requests.FAILED] * 25 + [requests.OPENED] * 25):
-            for _ in range(9900 // 256):
-                body = requests.heartbeat(self.store, owner, 256, kind, "many", number=number)
-                self.succeed("BrokerHeartbeat", [body], "admin")
-            self.measure(f"reports of the kind {kind}")
+        self.start_with_million_shards(2, [requests.FAILED] * 25 + [requests.OPENED] * 25)
 
         for flag in ("wantFence", "", "wantFence", ""):
             self.send_heartbeats([owner], flag)
@@ -524,3 +551,32 @@ class TenantLimitsSuite:
         time.sleep(10)  # for the periodic tasks
         result = self.conclude("many shards")
         return f"{result}; {self.compare_with_restart()}"
+
+    @step("an absent worker is removed while a million shards have a last owner that has returned")
+    def last_owners(self):
+        self.start_with_million_shards(3, [requests.OPENED] * 100)
+        for flag in ("wantFence", ""):
+            self.send_heartbeats([FIRST_WORKER], flag)
+
+        absent = requests.register_worker(self.store, is_ephemeral=True)
+        self.succeed("BrokerRegistration", [absent])
+        self.server("controller").wait_for(f"worker {absent['brokerId']} unregistered", 120)
+        return self.conclude("last owners")
+
+    def start_with_million_shards(self, node_id, report_kinds):
+        """Starts a new controller with one worker, which sends a kind of report for each of the first topics."""
+        # Beside 10,000 workers, a step moves only a few shards, and this would take hours.
+        if self.broker:
+            self.broker.server.kill()
+        self.server("controller").kill()
+        self.broker, self.heartbeats, self.peaks = None, {}, {"controller": 0}
+        self.start_controller(node_id)
+
+        self.start_workers([FIRST_WORKER])
+        self.create_topics("many", 100, 1, 9900, 1, {"quorate.single.owner": "true"})
+
+        for number, kind in enumerate(report_kinds):
+            for _ in range(9900 // 256):
+                body = requests.heartbeat(self.store, FIRST_WORKER, 256, kind, "many", number=number)
+                self.succeed("BrokerHeartbeat", [body], "admin")
+            self.measure(f"reports of the kind {kind}")

@@ -209,7 +209,7 @@ def expire_token(store, token="small", padding=0):
     return {"hmac": store.token_secrets[token] + bytes(padding), "expiryTimePeriodMs": 3_600_000}
 
 
-@scaled("DescribeDelegationToken", at=("broker",), owner_count=[0, MOST], name=[LONGEST])
+@scaled("DescribeDelegationToken", at=("broker",), owner_count=[0, MOST], name=[8, LONGEST])
 def describe_tokens(store, owner_count=1, name=0):
     return {"owners": principals(owner_count, name) if owner_count else None}
 
@@ -224,13 +224,13 @@ def describe_cluster(store, has_details=False):
     return {"includeClusterAuthorizedOperations": has_details, "includeFencedBrokers": has_details}
 
 
-@scaled("Metadata", at=("broker",), topic_count=[0, MOST], topics=["large"], name=[LONGEST], has_details=[True])
+@scaled("Metadata", at=("broker",), topic_count=[0, MOST], topics=["large", "no"], name=[LONGEST], has_details=[True])
 def metadata(store, topic_count=1, topics="plain", name=0, has_details=False):
     named = Many(topic_count, lambda at: {"name": f"t-{topics}-{at}".ljust(name, "x")}) if topic_count else None
     return {"topics": named, "allowAutoTopicCreation": False, "includeTopicAuthorizedOperations": has_details}
 
 
-@scaled("DescribeTopicPartitions", at=("broker",), topic_count=[0, MOST], topics=["large"], name=[LONGEST])
+@scaled("DescribeTopicPartitions", at=("broker",), topic_count=[0, MOST], topics=["large", "no"], name=[LONGEST])
 def describe_partitions(store, topic_count=1, topics="plain", name=0):
     named = Many(topic_count, lambda at: {"name": f"t-{topics}-{at}".ljust(name, "x")})
     return {"topics": named, "responsePartitionLimit": (1 << 31) - 1}
@@ -254,6 +254,8 @@ REPORTS = [
     field("Reports", "[]Report", fields=REPORT), field("LacksLease", "bool"), field("SkipsTrials", "bool"),
     field("AwaitsTrial", "bool", tag=0, taggedVersions="0+"),
 ]  # fmt: skip
+LOAD = [field("TopicId", "uuid"), field("Index", "int32"), field("Load", "int64"), field("Count", "int16")]
+LOADS = [field("ShardCount", "int32"), field("Loads", "[]Load", fields=LOAD)]
 
 
 @scaled(
@@ -262,13 +264,15 @@ REPORTS = [
     feature_count=[50, 1900],
 )  # fmt: skip
 def register_worker(
-    store, worker=None, label_count=0, value=1, address=8, rack=1, has_own_labels=False, feature_count=0
-):
+    store, worker=None, label_count=0, value=1, address=8, rack=1, has_own_labels=False, feature_count=0,
+    is_ephemeral=False,
+):  # fmt: skip
     """All workers have the same address, and values that differ only at their end."""
-    worker = worker or store.unused_worker_id()
+    worker = worker or store.unused_number()
     labels = {f"{index:x}": f"{worker % 10}".rjust(value, "x") for index in range(label_count)}
     own = ",".join(f"{name}={text}" for name, text in labels.items()) if has_own_labels else None
     registered = {"address": "w:1".rjust(address, "w"), "labels": [] if has_own_labels else entries(labels)}
+    registered["isEphemeral"] = is_ephemeral
     unknown = [{"name": f"{index:x}"} for index in range(feature_count)]
     return {
         "brokerId": worker, "clusterId": store.cluster_id, "incarnationId": str(uuid.UUID(int=worker)),
@@ -279,9 +283,9 @@ def register_worker(
 
 @scaled(
     "BrokerHeartbeat", report_count=[256], kind=[CLOSED, FAILED], topic=["shards", "shard-rules"],
-    flag=["awaitsTrial", "lacksLease"],
+    flag=["awaitsTrial", "lacksLease"], load_count=[1024],
 )  # fmt: skip
-def heartbeat(store, worker=None, report_count=0, kind=OPENED, topic="shards", flag="", number=0):
+def heartbeat(store, worker=None, report_count=0, kind=OPENED, topic="shards", flag="", number=0, load_count=0):
     """By default it is from the owner of the stored shards, about shards that it has not reported yet."""
     worker = worker or store.owner
     topic_id = store.topic_ids.get(f"t-{topic}-{number}")
@@ -293,12 +297,25 @@ def heartbeat(store, worker=None, report_count=0, kind=OPENED, topic="shards", f
     body = {"brokerId": worker, "brokerEpoch": store.epochs[worker], "currentMetadataOffset": 1 << 40}
     if flag:
         (body if flag.startswith("want") else reports)[flag] = True
-    return body | {"tags": {10_010: extension(REPORTS, reports)}}
+    tags = {10_010: extension(REPORTS, reports)}
+    if load_count:
+        loads = [{"topicId": topic_id, "index": index, "load": index, "count": 1} for index in range(load_count)]
+        tags[10_011] = extension(LOADS, {"shardCount": load_count, "loads": loads})
+    return body | {"tags": tags}
 
 
 def of_node(store, is_data_node):
     node = store.brokers[0] if is_data_node else store.owner
     return {"brokerId": node, "brokerEpoch": store.epochs[node]}
+
+
+@scaled("BrokerHeartbeat", label_count=[64, 700], value=[50])
+def data_node_heartbeat(store, label_count=1, value=1):
+    """Each of these changes the weight and the labels, which all other nodes then apply."""
+    number = store.unused_number()
+    labels = ",".join(f"{index:x}={str(number % 10).rjust(value, 'x')}" for index in range(label_count))
+    own = extension(OWN_LABELS, {"labels": labels, "weight": number})
+    return of_node(store, True) | {"currentMetadataOffset": 1 << 40, "tags": {10_012: own}}
 
 
 def partitions_of_large_topics(store, topic_count, partition_count, partition):
@@ -329,6 +346,13 @@ def allocate_producer_ids(store):
 def fetch(store, partition_count=1, size=1024):
     partition = {"currentLeaderEpoch": store.leader_epoch, "lastFetchedEpoch": 0, "partitionMaxBytes": size}
     topic = {"topicId": str(uuid.UUID(int=1)), "partitions": Many(partition_count, lambda _: partition)}
+    return {"maxBytes": size, "topics": [topic]}
+
+
+@scaled("FetchSnapshot", max_bytes=16 << 10, partition_count=[400], size=[(1 << 31) - 1])
+def fetch_snapshot(store, partition_count=1, size=1024):
+    partition = {"currentLeaderEpoch": store.leader_epoch, "snapshotId": store.latest_snapshot()}
+    topic = {"name": "__cluster_metadata", "partitions": Many(partition_count, lambda _: partition)}
     return {"maxBytes": size, "topics": [topic]}
 
 
