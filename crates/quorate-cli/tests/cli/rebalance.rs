@@ -411,6 +411,10 @@ fn start_with_unregistered_partition() -> (EmbeddedBrokers, usize) {
     let (code, text) = cluster.run(&format!("topics elect t --partition {lost} --empty-on 2"));
     assert!(code == 1 && text.contains("the registered broker 3, which may have"), "{text}");
 
+    let (_, text) = cluster.run("topics elect");
+    let advice = ["First start broker 3", "quorate brokers unregister 3", "--empty-on"];
+    assert!(advice.map(|words| text.find(words).expect(&text)).is_sorted(), "{text}");
+
     cluster.succeed("brokers unregister 3");
     (cluster, lost)
 }
@@ -469,6 +473,26 @@ fn execute_alone_does_not_elect_an_empty_replica_that_was_added_to_an_offline_pa
     assert_eq!(cluster.image().topics().leaderless_count(), 1);
 
     cluster.succeed("topics elect t --partition 0 --empty-on 2 --execute");
+}
+
+#[test]
+fn an_emptied_first_partition_keeps_the_minimum_isr_of_the_others() {
+    let mut cluster = EmbeddedBrokers::start(Plugins::default(), &[3, 4]);
+    cluster.succeed("topics create t -p 2 -r 2");
+    cluster.succeed("configs --topic t --set min.insync.replicas=2");
+    [2, 5].into_iter().for_each(|id| cluster.start_broker(id));
+    [3, 4].into_iter().for_each(|id| cluster.crash_broker(id));
+    assert!(wait_until(|| cluster.image().topics().leaderless_count() == 2));
+    cluster.succeed("brokers unregister 3");
+    cluster.succeed("brokers unregister 4");
+
+    let before = cluster.replicas("t");
+    let (code, text) = cluster.run("topics elect t --partition 0 --empty-on 2 --execute");
+    assert!(code == 1 && text.contains("at least 2 brokers"), "{text}");
+    assert_eq!(cluster.replicas("t"), before);
+
+    cluster.succeed("topics elect t --partition 0 --empty-on 2,5 --execute");
+    cluster.succeed("topics elect t --partition 1 --empty-on 2 --execute");
 }
 
 #[test]

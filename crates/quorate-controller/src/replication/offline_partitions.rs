@@ -56,8 +56,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 && [-1, id.index].contains(&request.index)
             {
                 let recovery = self.unclean_recovery(proposal, *id, partition);
-                let min_isr = self.controller.topic_rules(proposal.state(), topic.name()).min_isr;
-                response.partitions.push(describe_partition(topic, recovery, min_isr));
+                response.partitions.push(describe_partition(topic, recovery));
                 brokers.extend(recovery.replicas());
             }
         }
@@ -175,11 +174,7 @@ fn decode_cursor(cursor: i64, epoch: Epoch) -> SelectionPosition {
     if encode_cursor(position, epoch) == cursor { position } else { SelectionPosition::default() }
 }
 
-fn describe_partition(
-    topic: Topic<'_>,
-    recovery: UncleanRecovery<'_>,
-    min_isr: usize,
-) -> OfflinePartition {
+fn describe_partition(topic: Topic<'_>, recovery: UncleanRecovery<'_>) -> OfflinePartition {
     let UncleanRecovery { active, id, partition, .. } = recovery;
     let describe_replica = |node: NodeId| {
         let log = recovery.reported_log(node);
@@ -200,13 +195,7 @@ fn describe_partition(
         }
     };
 
-    // The minimum ISR is at most the replication factor, which an added replica does not raise.
-    let has_directories = active.image.features().metadata_version().has_directories();
-    let old_count = partition.replicas.len().saturating_sub(partition.adding.len());
-    let min_copies = if has_directories { min_isr.min(old_count) } else { 1 };
-
     OfflinePartition {
-        min_copies: min_copies as i32,
         topic: topic.name().to_string(),
         topic_id: id.topic.0,
         index: id.index,

@@ -60,10 +60,6 @@ pub struct OfflinePartition {
     pub last_leader_id: i32,
     /// The replicas, the preferred one first.
     pub replicas: Vec<OfflineReplica>,
-    /// How many replicas must have each record that is written with `acks=all`. That is the current
-    /// minimum ISR, or 1 below `metadata.version` 3.7-IV2, where a new disk goes unnoticed.
-    #[field(tag = 0, default = 1)]
-    pub min_copies: i32,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

@@ -4,12 +4,14 @@
 //! the records. If the command is interrupted in between, it can be repeated.
 
 use anyhow::bail;
+use quorate::metadata::MetadataImage;
 use quorate::protocol::messages::AlterPartitionReassignmentsRequest;
 use quorate::protocol::messages::alter_partition_reassignments::{
     ReassignablePartition, ReassignableTopic,
 };
 use quorate::protocol::messages::describe_offline_partitions::{OfflinePartition, OfflineReplica};
 use quorate::types::NodeId;
+use quorate_config::MIN_INSYNC_REPLICAS;
 
 use crate::remote::rebalance::join_ids;
 use crate::remote::{ClientArgs, check_error};
@@ -49,6 +51,21 @@ pub fn check(
         }
     }
 
+    // The controller caps the minimum ISR of all partitions at the number of replicas of the first
+    // one. With a lower minimum, it would no longer remember their eligible leader replicas.
+    let topic = image.topics().by_name(&partition.topic);
+    if partition.index == 0
+        && topic.is_some_and(|topic| topic.partition_count() > 1)
+        && let Some(min_isr) = configured_min_isr(&image, &partition.topic)
+        && brokers.len() < min_isr.min(unregistered.len())
+    {
+        bail!(
+            "--empty-on: name at least {} brokers, or first lower min.insync.replicas. With fewer replicas of \
+             partition 0, the topic's other partitions could lose records in a later election. Nothing was changed",
+            min_isr.min(unregistered.len())
+        );
+    }
+
     let ids = |replicas: &[&OfflineReplica]| {
         join_ids(&Vec::from_iter(replicas.iter().map(|replica| replica.broker_id)))
     };
@@ -65,6 +82,13 @@ pub fn check(
         );
     }
     Ok(warning)
+}
+
+/// With eligible leader replicas, the metadata always has a default for the cluster.
+fn configured_min_isr(image: &MetadataImage, topic: &str) -> Option<usize> {
+    let configs = image.configs();
+    let own = configs.topic_config(topic, MIN_INSYNC_REPLICAS);
+    own.or_else(|| configs.cluster_config(MIN_INSYNC_REPLICAS))?.trim().parse().ok()
 }
 
 /// Completes the reassignment after the election, if it has only one new broker. A reassignment

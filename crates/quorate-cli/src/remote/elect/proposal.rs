@@ -14,7 +14,7 @@
 //!    may hold an outdated copy, and then the later log is right. Or it holds the rescued log, and
 //!    the later log is an abandoned branch (Raft, figure 8). Only the operator can know.
 //! 7. **No partition is emptied without an option.** Unregistered brokers are given up, unless only
-//!    empty replicas would remain, and the partition may have had committed records.
+//!    empty replicas would remain.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -108,24 +108,15 @@ impl ComparedPartition {
 
     /// Whether an election without the unregistered brokers may empty the partition (rule 7). A new
     /// replica whose log is unread counts as empty.
+    ///
+    /// Empty logs never prove that the partition was unused. Their disks may have been replaced
+    /// under the last leader, and an abandoned move leaves empty replicas that look like old ones.
     fn would_be_emptied(&self) -> bool {
-        let registered = self.replicas.iter().filter(|replica| !replica.is_unregistered());
-        let is_new =
-            |replica: &Replica| replica.state.is_being_added || replica.state.is_presumed_empty;
-        let are_all_empty = registered.clone().all(|replica| match &replica.log {
-            Ok(log) => log.end() == Offset::ZERO,
-            Err(_) => is_new(replica),
-        });
-
-        // The partition counts as unused if too few replicas are gone to hold all copies of a
-        // committed record. One empty log is not enough evidence for that, because a disk that was
-        // replaced while the partition had a leader does not count as new.
-        let is_gone =
-            |replica: &&Replica| replica.is_unregistered() || replica.state.is_presumed_empty;
-        let gone_count = self.replicas.iter().filter(is_gone).count();
-        let old_count = registered.filter(|replica| !is_new(replica)).count();
-        let is_unused = (gone_count as i32) < self.state.min_copies && old_count >= 2;
-        are_all_empty && !is_unused
+        let mut registered = self.replicas.iter().filter(|replica| !replica.is_unregistered());
+        registered.all(|replica| match &replica.log {
+            Ok(log) => !has_records(log),
+            Err(_) => replica.state.is_being_added || replica.state.is_presumed_empty,
+        })
     }
 }
 
@@ -442,22 +433,6 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn empty_replicas_win_by_default_only_if_they_show_that_nothing_was_committed() {
-        for (min_copies, states, is_accepted) in [
-            (2, [Unregistered, EMPTY, EMPTY], true),
-            (1, [Unregistered, EMPTY, EMPTY], false),
-            (2, [Unregistered, Unregistered, EMPTY], false),
-            (3, [Unregistered, Unregistered, EMPTY], false),
-            (2, [Unregistered, Rescued(0, &[]), EMPTY], false),
-        ] {
-            let mut partition = partition(0, states);
-            partition.state.min_copies = min_copies;
-            let outcome = Choices::default().propose(&partition).outcome;
-            assert_eq!(outcome == Outcome::Accepted, is_accepted, "{min_copies} of {states:?}");
-        }
-    }
-
-    #[test]
     fn by_default_only_a_log_that_contains_all_others_is_accepted() {
         let many_epochs = Vec::from_iter((50..82).rev().map(|epoch| (epoch, i64::from(epoch))));
         for (states, expected) in [
@@ -495,6 +470,8 @@ pub(super) mod tests {
             ([Unregistered, Unregistered, Rescued(0, &[(0, 10)])], Some((3, true))),
             ([Unregistered, Unregistered, EMPTY], Some((3, false))),
             ([Unregistered, EMPTY, EMPTY], Some((2, false))),
+            // A copy has begun at the start of a trimmed log, but has no record yet.
+            ([Unregistered, Unregistered, Log(5_000, &[])], Some((3, false))),
             // A sick broker has reported its log.
             ([LONG, Sick(0, &[(0, 20)]), SHORT], Some((1, true))),
             ([LONG, Sick(0, &[(0, 30)]), SHORT], Some((1, false))),
@@ -528,6 +505,7 @@ pub(super) mod tests {
             ([Rescued(15, &[(0, 30)]), SHORT, LONG], &["--accept-loss", "--winner 3"]),
             ([Rescued(0, &[(0, 20)]), SHORT, NEWER], &["--winner 3", "--winner 1"]),
             ([Unregistered, Unregistered, Rescued(0, &[])], &["--give-up 1,2"]),
+            ([Unregistered, EMPTY, EMPTY], &["--give-up 1"]),
             ([Down, Down, Down], &[]),
         ] {
             let partition = partition(0, states);

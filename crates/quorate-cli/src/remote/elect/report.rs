@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate::protocol::messages::describe_offline_partitions::OfflinePartition;
 use quorate_controller::__private::LogEpochs;
 use serde_json::json;
 
@@ -148,12 +149,9 @@ fn decision_lines(proposal: &Proposal<'_>, choices: &Choices) -> Vec<String> {
         }
     }
 
-    if partition.replicas.iter().all(Replica::is_unregistered) {
-        lines.push(format!(
-            "  If all those disks are gone for good, this partition alone comes back empty on the brokers that you name:\n    \
-             {} --partition {} --empty-on ID,…",
-            partition.state.topic, partition.state.index
-        ));
+    let is_absent = |replica: &Replica| !replica.state.can_lead && !replica.state.is_starting;
+    if partition.replicas.iter().all(is_absent) {
+        lines.extend(empty_partition_lines(partition));
     }
 
     let is_withheld = |replica: &Replica| replica.state.can_lead && !partition.may_offer(replica);
@@ -164,6 +162,24 @@ fn decision_lines(proposal: &Proposal<'_>, choices: &Choices) -> Vec<String> {
                 .to_owned(),
         );
     }
+    lines
+}
+
+/// The last resort for a partition that has no replica to elect.
+fn empty_partition_lines(partition: &ComparedPartition) -> Vec<String> {
+    let mut lines = vec![
+        "  If all those brokers and their disks are gone for good, this partition alone comes back empty on the brokers \
+         that you name:"
+            .to_owned(),
+    ];
+
+    let registered = partition.replicas.iter().filter(|replica| !replica.is_unregistered());
+    lines.extend(
+        registered.map(|replica| format!("    quorate brokers unregister {}", replica.id())),
+    );
+
+    let OfflinePartition { topic, index, .. } = &partition.state;
+    lines.push(format!("    quorate topics elect {topic} --partition {index} --empty-on ID,…"));
     lines
 }
 
