@@ -13,6 +13,7 @@ from harness import procs
 from harness.clients import SCRIPTS
 from harness.clusters import ROOT, StockBroker
 from harness.controllers import Controller, Controllers, in_parallel
+from harness.logs import batches
 from harness.procs import Server, free_ports, wait_until
 from harness.runbook import Runbook
 from harness.steps import Failed, check, one_line, step
@@ -254,9 +255,9 @@ class RecoverySuite:
             # The end of the controller's log is cut off as if it were damaged. The brokers have those records too.
             saved = self.runbook.home / f"saved-{self.disasters}" / "controller-2" / "__cluster_metadata-0"
             segment = max(path for path in saved.glob("*.log") if path.stat().st_size > 0)
-            position = segment.stat().st_size - 1
+            position = sum(map(len, batches(segment)[:-1]))
             self.run("cut", self.nodes[2], SOURCE="controller-2", SEGMENT=segment.name, POSITION=position)
-            check(max(saved.glob("*.log")) == segment and segment.stat().st_size == position, "the log was not cut")
+            check(max(saved.glob("*.log")) == segment and segment.stat().st_size == position + 1, "the log was not cut")
 
             # No disaster needs an election, and one on a slow machine would interrupt a change of the voters.
             self.quorum.controller_entries = {"controller.quorum.fetch.timeout.ms": 6000}
@@ -265,7 +266,16 @@ class RecoverySuite:
             refusal = self.run("plan", self.nodes[2], ok=False)
             check("a recovered quorum is dynamic" in refusal, refusal)
             for node in self.nodes.values():
+                # Such a controller knows its own address only from the list of voters.
+                on_all_interfaces = f"listeners=CONTROLLER://:{node.address.rpartition(':')[2]}"
+                text = node.properties.read_text().replace(f"listeners=CONTROLLER://{node.address}", on_all_interfaces)
+                node.properties.write_text(text)
+
                 self.run("make-dynamic", node)
+                self.run("make-dynamic", node)
+                lines = [line for line in node.properties.read_text().splitlines() if "listeners=" in line]
+                expected = [f"advertised.listeners=CONTROLLER://{node.address}", on_all_interfaces]
+                check(sorted(lines) == expected, lines)
             self.quorum.static = False
 
             plan = self.recover(2)

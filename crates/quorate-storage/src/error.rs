@@ -74,6 +74,8 @@ pub enum StorageError {
         error: BatchError,
         /// The position of the next valid batch, or `None` if it is in the next segment.
         next_valid: Option<u64>,
+        /// The offset up to which the log or its latest snapshot has all records.
+        intact_end: i64,
     },
     /// A corrupt batch was read.
     #[error("{} is corrupt at position {position}: {error}", .path.display())]
@@ -313,8 +315,10 @@ impl StorageError {
     fn advice(&self) -> String {
         let repair = self.repair_advice();
         let rejoin = match self {
-            Self::CorruptLog { .. } => format!("; {REJOIN_ADVICE}"),
-            Self::Gap { .. } | Self::MissingSnapshot { .. } | Self::MissingLog { .. } => {
+            Self::CorruptLog { .. }
+            | Self::Gap { .. }
+            | Self::MissingSnapshot { .. }
+            | Self::MissingLog { .. } => {
                 format!(". If that is impossible: {REJOIN_ADVICE}")
             }
             _ => String::new(),
@@ -333,9 +337,15 @@ impl StorageError {
             Self::Parse { path, .. } if path.ends_with(META_PROPERTIES) => rewrite.to_owned(),
             Self::MissingMetaProperties { .. } => rewrite.to_owned(),
             Self::Parse { .. } => "; restore the file".to_owned(),
-            Self::Gap { .. } | Self::MissingLog { .. } => {
-                "; if files were moved away, put them back".to_owned()
-            }
+            Self::CorruptLog { intact_end, .. } => format!(
+                "; if another node of the cluster has a snapshot that ends after offset {intact_end}, \
+                 a copy of that file beside this one can repair the log without a loss"
+            ),
+            Self::Gap { found, .. } => format!(
+                "; if files were moved away, put them back, or copy a snapshot that ends at or after \
+                 offset {found} from any node of the cluster"
+            ),
+            Self::MissingLog { .. } => "; if files were moved away, put them back".to_owned(),
             Self::MissingSnapshot { log_start, .. } => format!(
                 "; restore a snapshot that ends at or after {log_start}, which can come from any \
                  node of the cluster"
@@ -347,8 +357,10 @@ impl StorageError {
     /// How to save the records before the damage.
     fn cut_advice(&self) -> String {
         let cut = match self {
+            // One byte of the damaged batch stays, which shows a recovery that the end is missing.
             Self::CorruptLog { position, .. } => format!(
-                "cut this file with `truncate -s {position}`, and delete all later *.log files"
+                "cut this file with `truncate -s {}`, and delete all later *.log files",
+                position + 1
             ),
             Self::Gap { .. } => "delete this and all later *.log files".to_owned(),
             _ => return String::new(),

@@ -7,7 +7,9 @@ use quorate::metadata::directory::{OsVfs, StoredMetadata};
 use quorate::storage::LogSource;
 use tempfile::TempDir;
 
-use crate::data_dir::{DataDir, batch_positions, copy_directory, flip_bit, truncate_file};
+use crate::data_dir::{
+    DataDir, batch_positions, copy_directory, flip_bit, offset_from_name, truncate_file,
+};
 use crate::process::{CommandLine, Process, free_port, wait_until};
 use crate::process_cluster::CLUSTER_ID;
 
@@ -104,12 +106,17 @@ impl StoppedController {
     }
 
     /// Flips a bit in a batch of the segment, which is counted from the end if `index` is negative.
-    fn damage_batch(&self, index: isize) -> usize {
+    fn damage_batch(&self, index: isize) {
         let positions = batch_positions(&self.segment());
         let position = positions[index.rem_euclid(positions.len() as isize) as usize];
         flip_bit(&self.segment(), position + 65);
-        position
     }
+}
+
+#[track_caller]
+fn number_after(words: &str, text: &str) -> u64 {
+    let (_, rest) = text.split_once(words).expect(text);
+    String::from_iter(rest.chars().take_while(char::is_ascii_digit)).parse().unwrap()
 }
 
 #[test]
@@ -131,20 +138,47 @@ fn damage_that_a_snapshot_covers_stops_neither_a_recovery_nor_a_start() {
 #[test]
 fn damage_after_the_last_snapshot_is_recovered_from_a_cut_copy() {
     let stopped = StoppedController::new(false);
-    let position = stopped.damage_batch(-2);
+    stopped.damage_batch(-2);
 
-    let cut = format!("In the copy, cut this file with `truncate -s {position}`");
-    for command in ["start quiet.properties", "recover -c recovered.properties --from data"] {
+    // Only a clean stop leaves this other evidence of the log's end.
+    stopped.data().files_with_extension("snapshot").iter().try_for_each(fs::remove_file).unwrap();
+
+    let commands = ["start quiet.properties", "recover -c recovered.properties --from data"];
+    let [size, other_size] = commands.map(|command| {
         let (code, text) = stopped.run_locally(command);
-        assert!(code == 1 && text.contains(&cut), "{text}");
-    }
+        assert_eq!(code, 1, "{text}");
+        number_after("In the copy, cut this file with `truncate -s ", &text)
+    });
+    assert_eq!(size, other_size);
 
     let copy = DataDir { dir: stopped.directory().join("copy") };
     copy_directory(&stopped.data().dir, &copy.dir);
-    truncate_file(&copy.segments()[0], position);
-    stopped.succeed("recover -c recovered.properties --from copy --execute");
+    truncate_file(&copy.segments()[0], size as usize);
+    let plan = stopped.succeed("recover -c recovered.properties --from copy --execute");
+    assert!(plan.contains("May be missing") && !plan.contains("No acknowledged change"), "{plan}");
+
     stopped.start("recovered").terminate();
     assert_eq!(stopped.config_count("recovered"), 1);
+}
+
+#[test]
+fn a_later_snapshot_of_another_node_repairs_damage_as_the_error_advises() {
+    let stopped = StoppedController::new(false);
+    let other = DataDir { dir: stopped.directory().join("other") };
+    copy_directory(&stopped.data().dir, &other.dir);
+    stopped.data().snapshots().iter().try_for_each(fs::remove_file).unwrap();
+    stopped.damage_batch(2);
+
+    let (_, text) = stopped.run_locally("start quiet.properties");
+    let advice = "a snapshot that ends after offset ";
+    assert!(text.find(advice) < text.find("if a majority of the voters is intact"), "{text}");
+
+    let offset = number_after(advice, &text);
+    let snapshot = other.snapshots().into_iter().find(|path| offset_from_name(path) > offset);
+    let snapshot = snapshot.unwrap();
+    fs::copy(&snapshot, stopped.segment().with_file_name(snapshot.file_name().unwrap())).unwrap();
+    stopped.start("quiet").terminate();
+    assert_eq!(stopped.config_count("data"), 3);
 }
 
 #[test]

@@ -409,7 +409,8 @@ impl Recovery<'_> {
             is_followed = self.open_file(&later_path)?.len().context("read", &later_path)? > 0;
         }
         if is_followed {
-            return Err(StorageError::CorruptLog { path, position, error, next_valid });
+            let intact_end = self.snapshot.as_ref().map_or(end, |(id, _)| end.max(id.offset)).0;
+            return Err(StorageError::CorruptLog { path, position, error, next_valid, intact_end });
         }
 
         self.remove_segments_from_end(later);
