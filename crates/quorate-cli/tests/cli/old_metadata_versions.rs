@@ -37,8 +37,11 @@ impl CommandLine for OldCluster {
 impl OldCluster {
     fn start(version: &str) -> OldCluster {
         let (directory, port) = (TempDir::new().unwrap(), free_port());
-        let voters = format!("controller.quorum.voters=1@localhost:{port}\n");
-        fs::write(directory.path().join("c.properties"), controller_properties(1, port) + &voters)
+        let more = format!(
+            "controller.quorum.voters=1@localhost:{port}\nsuper.users=User:ANONYMOUS\n\
+             authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n"
+        );
+        fs::write(directory.path().join("c.properties"), controller_properties(1, port) + &more)
             .unwrap();
         let format =
             ["format", "-c", "c.properties", "-t", CLUSTER_ID, "--release-version", version];
@@ -64,17 +67,31 @@ impl OldCluster {
 }
 
 #[test]
-fn the_commands_that_read_the_metadata_work() {
+fn the_commands_work_at_old_versions() {
     for version in OLD_VERSIONS {
         let cluster = OldCluster::start(version);
         let _broker = cluster.start_broker(4, 1).unwrap();
 
         for command in [
+            "brokers demote 4",
+            "brokers drain 4",
+            "brokers restore 4",
             "topics create t -p 1 -r 1",
             "topics list",
             "topics describe t",
             "topics elect",
+            "configs --topic t --set retention.ms=5",
+            "configs --cluster --set log.retention.ms=5",
+            "acls add --principal User:a --operation Read --topic t",
+            "acls list",
+            "acls remove --principal User:a --operation Read --topic t",
+            "brokers label 4 disk=ssd",
+            "brokers pause",
+            "brokers resume",
             "brokers list",
+            "rebalance",
+            "quorum replication",
+            "table",
             "features list",
             "health",
             "backup --output backup",
