@@ -148,9 +148,9 @@ pub(super) fn describe_scram_credentials(
     DescribeUserScramCredentialsResponse { results: results.collect(), ..Default::default() }
 }
 
-/// The memory for renewers in one response, after which long lists of renewers are left out. Any
-/// user can store thousands of renewers in each of many tokens, and name other users among them. A
-/// refusal would then keep those users from listing their own tokens.
+/// The size of the renewers that one request describes or searches, after which long lists of
+/// renewers are left out. Any user can store thousands of renewers in each of many tokens, and name
+/// other users among them. A refusal would then keep those users from listing their own tokens.
 const MAX_DESCRIBED_RENEWER_BYTES: usize = 32 << 20;
 
 /// A list of renewers that takes at most this much memory is always described.
@@ -184,24 +184,35 @@ pub(super) fn describe_delegation_tokens(
             || authorizer.allows(AclOperation::DESCRIBE_TOKENS, ResourceType::USER, &token.owner)
     };
 
+    let is_named = |name: &String| named.as_ref().is_none_or(|named| named.contains(name));
+
+    // The tokens that can match only by a renewer have a limit of their own, so a filter still
+    // returns the complete tokens of the named owners.
+    let mut described_bytes = 0;
+    let mut searched_bytes = 0;
+
     let mut tokens = Vec::new();
-    let mut renewer_bytes = 0;
     for (id, token) in request.metadata().delegation_tokens().iter().filter(is_visible) {
-        let size = |renewer: &String| size_of::<DescribedDelegationTokenRenewer>() + renewer.len();
-        let own_bytes: usize = token.renewers.iter().map(size).sum();
-        let has_room = renewer_bytes + own_bytes <= MAX_DESCRIBED_RENEWER_BYTES;
-        renewer_bytes += if has_room { own_bytes } else { 0 };
-
-        let is_complete = has_room || own_bytes <= MAX_SHORT_RENEWER_BYTES;
-        let renewers = if is_complete { &token.renewers[..] } else { &[] };
-
-        // The renewers that are left out are not looked up either, which would take seconds.
-        let mut principals = [&token.owner, &token.requester].into_iter().chain(renewers);
-        if named.as_ref().is_none_or(|named| principals.any(|name| named.contains(name))) {
+        let is_match = is_named(&token.owner) || is_named(&token.requester);
+        let used_bytes = if is_match { &mut described_bytes } else { &mut searched_bytes };
+        let renewers = affordable_renewers(token, used_bytes);
+        if is_match || renewers.iter().any(is_named) {
             tokens.extend(describe_token(key, id, token, renewers));
         }
     }
     DescribeDelegationTokenResponse { tokens, ..Default::default() }
+}
+
+/// The token's renewers, which are added to `used_bytes`; none if a long list exceeds the limit.
+fn affordable_renewers<'a>(token: &'a DelegationToken, used_bytes: &mut usize) -> &'a [String] {
+    let size = |renewer: &String| size_of::<DescribedDelegationTokenRenewer>() + renewer.len();
+    let own_bytes: usize = token.renewers.iter().map(size).sum();
+    if *used_bytes + own_bytes <= MAX_DESCRIBED_RENEWER_BYTES {
+        *used_bytes += own_bytes;
+    } else if own_bytes > MAX_SHORT_RENEWER_BYTES {
+        return &[];
+    }
+    &token.renewers
 }
 
 /// `None` if the owner or the requester is not a principal, which no controller writes.

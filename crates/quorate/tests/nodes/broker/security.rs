@@ -427,8 +427,9 @@ fn a_token_is_described_to_its_owner_and_to_those_with_permission() {
         assert!(alice.send(&create(vec![renewer("x"); 2_500])).unwrap().error_code.is_none());
     }
     admin.send(&create(vec![renewer("bob")])).unwrap();
+    admin.send(&create(vec![renewer("y"); 2_500])).unwrap();
 
-    let count_tokens_of = |name: &str| {
+    let tokens_of = |name: &str| {
         let owner = DescribeDelegationTokenOwner {
             principal_type: "User".to_owned(),
             principal_name: name.to_owned(),
@@ -436,9 +437,10 @@ fn a_token_is_described_to_its_owner_and_to_those_with_permission() {
         };
         let owners = Some(vec![owner]);
         let request = DescribeDelegationTokenRequest { owners, ..Default::default() };
-        admin.send(&request).unwrap().tokens.len()
+        admin.send(&request).unwrap().tokens
     };
-    assert!(eventually(|| count_tokens_of("bob") == 1));
-    assert_eq!(count_tokens_of("alice"), 251);
-    assert!((1..250).contains(&count_tokens_of("x")));
+    assert!(eventually(|| tokens_of("quorum").len() == 3));
+    assert!(tokens_of("quorum").iter().any(|token| token.renewers.len() == 2_500));
+    assert_eq!((tokens_of("bob").len(), tokens_of("alice").len()), (1, 251));
+    assert!((1..250).contains(&tokens_of("x").len()));
 }
