@@ -10,6 +10,11 @@ use quorate_types::OffsetAndEpoch;
 
 use crate::file_names::META_PROPERTIES;
 
+/// Follows the advice to copy a snapshot. Beside a later epoch, `quorum-state` looks like an old
+/// copy, so the controller's vote counts as lost.
+const EPOCH_RULE: &str = "If the epoch in the snapshot's name is later than that in quorum-state, a \
+    controller's directory is then usable only as the source of a recovery";
+
 /// Why an operation on a node's files has failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -339,16 +344,16 @@ impl StorageError {
             Self::Parse { .. } => "; restore the file".to_owned(),
             Self::CorruptLog { intact_end, .. } => format!(
                 "; if another node of the cluster has a snapshot that ends after offset {intact_end}, \
-                 a copy of that file beside this one can repair the log without a loss"
+                 a copy of that file beside this one can repair the log without a loss. {EPOCH_RULE}"
             ),
             Self::Gap { found, .. } => format!(
                 "; if files were moved away, put them back, or copy a snapshot that ends at or after \
-                 offset {found} from any node of the cluster"
+                 offset {found} from any node of the cluster. {EPOCH_RULE}"
             ),
             Self::MissingLog { .. } => "; if files were moved away, put them back".to_owned(),
             Self::MissingSnapshot { log_start, .. } => format!(
                 "; restore a snapshot that ends at or after {log_start}, which can come from any \
-                 node of the cluster"
+                 node of the cluster. {EPOCH_RULE}"
             ),
             _ => String::new(),
         }

@@ -182,6 +182,25 @@ fn a_later_snapshot_of_another_node_repairs_damage_as_the_error_advises() {
 }
 
 #[test]
+fn with_a_snapshot_of_a_later_epoch_the_repaired_directory_is_a_source_of_a_recovery() {
+    let stopped = StoppedController::new(false);
+    let damaged = DataDir { dir: stopped.directory().join("damaged") };
+    copy_directory(&stopped.data().dir, &damaged.dir);
+    let segment = damaged.segments().pop().unwrap();
+    flip_bit(&segment, batch_positions(&segment).iter().nth_back(1).unwrap() + 65);
+
+    let end = stopped.data().snapshots().len();
+    let mut controller = stopped.start("busy");
+    assert!(wait_until(|| stopped.data().snapshots().len() >= end + 2));
+    controller.terminate();
+
+    let snapshot = stopped.data().snapshots().pop().unwrap();
+    fs::copy(&snapshot, segment.with_file_name(snapshot.file_name().unwrap())).unwrap();
+    stopped.succeed("recover -c recovered.properties --from damaged --execute");
+    assert_eq!(stopped.config_count("recovered"), 3);
+}
+
+#[test]
 fn a_second_recovery_takes_the_newer_log_of_a_controller_that_returns() {
     let stopped = StoppedController::new(false);
     let older = DataDir { dir: stopped.directory().join("older") };

@@ -60,8 +60,8 @@ pub fn check(
         && brokers.len() < min_isr.min(unregistered.len())
     {
         bail!(
-            "--empty-on: name at least {} brokers, or first lower min.insync.replicas. With fewer replicas of \
-             partition 0, the topic's other partitions could lose records in a later election. Nothing was changed",
+            "--empty-on: name at least {} brokers, and add brokers to the cluster if necessary. With fewer replicas \
+             of partition 0, the topic's other partitions could lose records in a later election. Nothing was changed",
             min_isr.min(unregistered.len())
         );
     }

@@ -58,6 +58,8 @@ pub struct ComparedPartition {
 
 pub struct Replica {
     pub state: OfflineReplica,
+    /// Whether its broker is running, although the replica's directory may be offline.
+    pub is_running: bool,
     /// The log, or the reason why it is unknown.
     pub(super) log: Result<LogEpochs, String>,
 }
@@ -94,7 +96,9 @@ impl ComparedPartition {
                 None if state.is_starting => Err("the broker is starting or sick"),
                 None => Err("the broker is down"),
             };
-            Replica { state, log: log.map_err(str::to_owned) }
+            let is_running =
+                state.can_lead || state.is_starting || active.contains_key(&state.broker_id);
+            Replica { state, is_running, log: log.map_err(str::to_owned) }
         });
         ComparedPartition { state, replicas: replicas.collect() }
     }
@@ -393,6 +397,7 @@ pub(super) mod tests {
     /// A partition of the topic `t` on the brokers 1 to 3. Broker 1 has led last.
     pub fn partition(index: i32, states: [State<'_>; 3]) -> ComparedPartition {
         let replicas = (1..).zip(states).map(|(broker_id, state)| Replica {
+            is_running: !matches!(state, Down | Unregistered),
             state: OfflineReplica {
                 broker_id,
                 broker_epoch: if matches!(state, Unregistered) { -1 } else { 7 },

@@ -149,8 +149,7 @@ fn decision_lines(proposal: &Proposal<'_>, choices: &Choices) -> Vec<String> {
         }
     }
 
-    let is_absent = |replica: &Replica| !replica.state.can_lead && !replica.state.is_starting;
-    if partition.replicas.iter().all(is_absent) {
+    if partition.replicas.iter().all(|replica| !replica.is_running) {
         lines.extend(empty_partition_lines(partition));
     }
 
