@@ -14,7 +14,7 @@
 //!    may hold an outdated copy, and then the later log is right. Or it holds the rescued log, and
 //!    the later log is an abandoned branch (Raft, figure 8). Only the operator can know.
 //! 7. **No partition is emptied without an option.** Unregistered brokers are given up, unless only
-//!    empty replicas would remain.
+//!    empty replicas would remain, and the partition may have had committed records.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -112,15 +112,24 @@ impl ComparedPartition {
 
     /// Whether an election without the unregistered brokers may empty the partition (rule 7). A new
     /// replica whose log is unread counts as empty.
-    ///
-    /// Empty logs never prove that the partition was unused. Their disks may have been replaced
-    /// under the last leader, and an abandoned move leaves empty replicas that look like old ones.
     fn would_be_emptied(&self) -> bool {
-        let mut registered = self.replicas.iter().filter(|replica| !replica.is_unregistered());
-        registered.all(|replica| match &replica.log {
+        let registered = self.replicas.iter().filter(|replica| !replica.is_unregistered());
+        let is_new =
+            |replica: &Replica| replica.state.is_being_added || replica.state.is_presumed_empty;
+        let are_all_empty = registered.clone().all(|replica| match &replica.log {
             Ok(log) => !has_records(log),
-            Err(_) => replica.state.is_being_added || replica.state.is_presumed_empty,
-        })
+            Err(_) => is_new(replica),
+        });
+
+        // The partition counts as unused if too few replicas are gone to hold all copies of a
+        // committed record. One empty log is not enough evidence for that, because a disk that was
+        // replaced while the partition had a leader does not count as new.
+        let is_gone =
+            |replica: &&Replica| replica.is_unregistered() || replica.state.is_presumed_empty;
+        let gone_count = self.replicas.iter().filter(is_gone).count();
+        let old_count = registered.filter(|replica| !is_new(replica)).count();
+        let is_unused = (gone_count as i32) < self.state.min_copies && old_count >= 2;
+        are_all_empty && !is_unused
     }
 }
 
@@ -435,6 +444,22 @@ pub(super) mod tests {
         let partition = partition(0, states);
         let proposal = choices.propose(&partition);
         Some((proposal.winner?.id(), proposal.outcome == Outcome::Accepted))
+    }
+
+    #[test]
+    fn empty_replicas_win_by_default_only_if_they_show_that_nothing_was_committed() {
+        for (min_copies, states, is_accepted) in [
+            (2, [Unregistered, EMPTY, EMPTY], true),
+            (1, [Unregistered, EMPTY, EMPTY], false),
+            (2, [Unregistered, Unregistered, EMPTY], false),
+            (3, [Unregistered, Unregistered, EMPTY], false),
+            (2, [Unregistered, Rescued(0, &[]), EMPTY], false),
+        ] {
+            let mut partition = partition(0, states);
+            partition.state.min_copies = min_copies;
+            let outcome = Choices::default().propose(&partition).outcome;
+            assert_eq!(outcome == Outcome::Accepted, is_accepted, "{min_copies} of {states:?}");
+        }
     }
 
     #[test]
