@@ -108,6 +108,26 @@ fn the_commands_work_at_old_versions() {
 }
 
 #[test]
+fn a_partition_comes_back_empty_at_old_versions() {
+    for version in OLD_VERSIONS {
+        let cluster = OldCluster::start(version);
+        let lost = cluster.start_broker(4, 1).unwrap();
+        assert_eq!(cluster.run("topics create t -p 1 -r 1").0, 0);
+        cluster.runtime.block_on(lost.shutdown()).unwrap();
+        assert_eq!(cluster.run("brokers unregister 4").0, 0);
+        let _successor = cluster.start_broker(5, 1).unwrap();
+
+        let (code, text) = cluster.run("topics elect --execute");
+        assert!(code == 1 && text.contains("--empty-on"), "{version}: {text}");
+
+        let (code, text) = cluster.run("topics elect t --partition 0 --empty-on 5 --execute");
+        assert_eq!(code, 0, "{version}: {text}");
+        let (_, text) = cluster.run("topics elect");
+        assert!(text.contains("No selected partition is offline"), "{version}: {text}");
+    }
+}
+
+#[test]
 fn a_broker_with_two_directories_is_refused_with_the_version_that_it_needs() {
     for version in OLD_VERSIONS {
         let error = OldCluster::start(version).start_broker(4, 2).err().unwrap();

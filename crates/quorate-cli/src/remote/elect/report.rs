@@ -369,6 +369,18 @@ mod tests {
         }
     }
 
+    #[test]
+    fn only_brokers_that_are_all_down_are_candidates_for_unregistration() {
+        for has_failed_directory in [false, true] {
+            let mut partition = partition(0, [Down, Down, Down]);
+            partition.replicas[1].is_running = has_failed_directory;
+
+            let choices = Choices::default();
+            let lines = decision_lines(&choices.propose(&partition), &choices).join("\n");
+            assert_eq!(lines.contains("brokers unregister"), !has_failed_directory, "{lines}");
+        }
+    }
+
     /// The summary of a hundred partitions, of which the first may differ from the others.
     fn summary(first: [State<'_>; 3], others: [State<'_>; 3]) -> Vec<String> {
         let partitions: Vec<_> = (0..100)
