@@ -116,7 +116,7 @@ fn quarantine_events(delta: &Delta, events: &mut Vec<KafkaEvent>) {
     }
 
     // A shard is quarantined before it loses its dead owner.
-    for change in delta.partitions() {
+    for change in delta.shards() {
         let has_lost_owner = change.before.is_some_and(|before| before.leader.is_some())
             && change.after.is_some_and(|after| after.leader.is_none());
         if has_lost_owner

@@ -151,10 +151,7 @@ impl MetadataImage {
         let had_elr = self.features.is_elr_enabled();
         self.features.set_level(record)?;
         if had_elr && !self.features.is_elr_enabled() {
-            for id in self.topics.partitions_with_elr(None) {
-                self.topics
-                    .update_partition(id, |partition| Ok(partition.without_elr_in_same_epoch()))?;
-            }
+            self.topics.clear_elrs(None, 0);
         }
         Ok(())
     }
@@ -194,9 +191,7 @@ impl MetadataImage {
                 None => return Err(InvalidRecordKind::UnknownTopicName(name.to_owned())),
             },
         };
-        for id in self.topics.partitions_with_elr(topic) {
-            self.topics.update_partition(id, |partition| Ok(partition.without_elr()))?;
-        }
+        self.topics.clear_elrs(topic, 1);
         Ok(())
     }
 }

@@ -80,10 +80,8 @@ impl ShardTimers {
             outdated.remove();
         }
 
-        for change in delta.partitions() {
-            let topic = image.topics().by_id(change.key.topic);
-            let shard = change.after.filter(|_| topic.is_some_and(|topic| topic.is_single_owner()));
-            let phase = shard.as_ref().map(ShardPhase::of);
+        for change in delta.shards() {
+            let phase = change.after.as_ref().map(ShardPhase::of);
 
             if phase.is_some_and(|phase| {
                 phase.serving_owner().is_none() && phase != ShardPhase::Deleted

@@ -94,7 +94,13 @@ impl Delta {
 
     /// The added, changed and removed partitions, including those of created and deleted topics.
     pub fn partitions(&self) -> impl Iterator<Item = Change<PartitionId, Partition>> {
-        self.before.topics.partition_changes(&self.after.topics)
+        self.before.topics.partition_changes(&self.after.topics, false)
+    }
+
+    /// The [changed partitions](Self::partitions) that are [shards](crate::shards). This is much
+    /// faster than filtering them if many replicated partitions have changed.
+    pub fn shards(&self) -> impl Iterator<Item = Change<PartitionId, Partition>> {
+        self.before.topics.partition_changes(&self.after.topics, true)
     }
 
     /// The partitions whose leader has changed, including those that have lost or regained a

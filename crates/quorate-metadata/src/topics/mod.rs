@@ -269,7 +269,7 @@ impl Topics {
     #[inline(always)]
     fn unpack_partition(&self, ordinal: u32, packed: &PackedPartition) -> Option<Partition> {
         if packed.is_out_of_line() {
-            return self.out_of_line.get(&ordinal).map(|partition| (**partition).clone());
+            return self.out_of_line.get(&ordinal).map(|stored| packed.unpack_out_of_line(stored));
         }
         packed.unpack(&self.directories)
     }

@@ -43,7 +43,7 @@ enum PackedLayout {
     Recovering,
     /// The leader is recovered, the first replica is being removed, and the others are being added.
     Moving,
-    /// Only the topic and the epochs are valid.
+    /// Only the topic, the epochs and [`PackedPartition::has_elr`] are valid.
     OutOfLine,
 }
 
@@ -112,7 +112,7 @@ impl PackedPartition {
             partition_epoch: partition.partition_epoch.0,
             topic_slot: topic,
             isr: ReplicaPositions(0),
-            elr: ReplicaPositions(0),
+            elr: ReplicaPositions(partition.has_elr().into()),
             last_known_elr: ReplicaPositions(0),
             leader: ReplicaPosition(0),
             layout: PackedLayout::OutOfLine,
@@ -147,6 +147,26 @@ impl PackedPartition {
             partition.adding = map_to_list(&replicas[1..], NodeId);
         }
         Some(partition)
+    }
+
+    /// The current state of a partition that is `stored` out of line. The stored form is older if
+    /// the ELR has been [cleared](Self::clear_elr).
+    pub(super) fn unpack_out_of_line(&self, stored: &Partition) -> Partition {
+        let mut partition = stored.clone();
+        partition.partition_epoch = PartitionEpoch(self.partition_epoch);
+        if !self.has_elr() {
+            partition.elr.clear();
+            partition.last_known_elr.clear();
+        }
+        partition
+    }
+
+    /// Removes the ELR and the last known ELR. One record can do that to a million partitions, so
+    /// nothing is unpacked, and a partition that is stored out of line is not copied.
+    pub(super) fn clear_elr(&mut self, epoch_increment: i32) {
+        self.elr = ReplicaPositions(0);
+        self.last_known_elr = ReplicaPositions(0);
+        self.partition_epoch = self.partition_epoch.wrapping_add(epoch_increment);
     }
 
     /// The partition after a change that does not affect the replicas and their directories.
@@ -193,14 +213,10 @@ impl PackedPartition {
         Some(packed)
     }
 
-    /// Whether the leaders may differ. An out-of-line partition has no leader here, so any
-    /// difference counts.
+    /// Whether the leaders differ. That is false if either partition is stored out of line.
     #[inline]
-    pub(super) fn may_have_other_leader(&self, other: &PackedPartition) -> bool {
-        if self.is_out_of_line() || other.is_out_of_line() {
-            return self != other;
-        }
-        self.leader() != other.leader()
+    pub(super) fn has_other_leader(&self, other: &PackedPartition) -> bool {
+        !self.is_out_of_line() && !other.is_out_of_line() && self.leader() != other.leader()
     }
 
     /// The change of the leader since `before`, an earlier state of the same partition.

@@ -77,22 +77,6 @@ impl Partition {
         })
     }
 
-    /// The state without eligible leader replicas.
-    pub(crate) fn without_elr(&self) -> Partition {
-        if !self.has_elr() {
-            return self.clone();
-        }
-        Partition {
-            partition_epoch: next_partition_epoch(self.partition_epoch),
-            ..self.without_elr_in_same_epoch()
-        }
-    }
-
-    /// The state without eligible leader replicas, which does not increase the partition epoch.
-    pub(crate) fn without_elr_in_same_epoch(&self) -> Partition {
-        Partition { elr: NodeList::new(), last_known_elr: NodeList::new(), ..self.clone() }
-    }
-
     /// Whether there is anything for ClearElr to remove.
     pub(crate) fn has_elr(&self) -> bool {
         !self.elr.is_empty() || !self.last_known_elr.is_empty()

@@ -56,12 +56,14 @@ impl Topics {
             .filter_map(|change| self.topic_in_slot(*change.after?))
     }
 
-    /// The partitions that were added, changed or removed in `after`.
+    /// The partitions that were added, changed or removed in `after`. With `only_shards`, replicated
+    /// partitions are skipped without unpacking them.
     pub(crate) fn partition_changes<'a>(
         &'a self,
         after: &'a Topics,
+        only_shards: bool,
     ) -> impl Iterator<Item = Change<PartitionId, Partition>> + use<'a> {
-        let pair = TopicsDiff { before: self, after };
+        let pair = TopicsDiff { before: self, after, only_shards };
         let related = self.directories.shares_numbering_with(&after.directories);
         let relocated =
             if related { pair.topics_without_same_ordinals() } else { pair.all_topics() };
@@ -76,7 +78,7 @@ impl Topics {
         &'a self,
         after: &'a Topics,
     ) -> impl Iterator<Item = PartitionLeaderChange> + use<'a> {
-        let pair = TopicsDiff { before: self, after };
+        let pair = TopicsDiff { before: self, after, only_shards: false };
         let related = self.directories.shares_numbering_with(&after.directories);
         let relocated = if related { pair.relocated_common_topics() } else { pair.all_topics() };
         let in_place = related.then(|| pair.leader_changes_by_ordinal()).into_iter().flatten();
@@ -102,7 +104,7 @@ impl PartialEq for Topics {
         self.len() == other.len()
             && self.partition_count == other.partition_count
             && self.missing_from(other).next().is_none()
-            && self.partition_changes(other).next().is_none()
+            && self.partition_changes(other, false).next().is_none()
             && !self.names_differ(other)
     }
 }
@@ -113,9 +115,14 @@ impl Eq for Topics {}
 struct TopicsDiff<'a> {
     before: &'a Topics,
     after: &'a Topics,
+    only_shards: bool,
 }
 
 impl<'a> TopicsDiff<'a> {
+    fn includes(self, topic: &TopicEntry) -> bool {
+        topic.is_single_owner || !self.only_shards
+    }
+
     /// Topics that are in only one version or were relocated.
     fn topics_without_same_ordinals(self) -> Vec<TopicId> {
         let changed = diff_maps(&self.before.by_id, &self.after.by_id).map(|change| *change.key);
@@ -144,21 +151,15 @@ impl<'a> TopicsDiff<'a> {
     /// [`changes_by_ordinal`](TopicsDiff::changes_by_ordinal) compares. There may be hundreds of
     /// thousands, so they are compared without unpacking them.
     fn leader_changes_by_ordinal(self) -> impl Iterator<Item = PartitionLeaderChange> + use<'a> {
-        let may_have_other_leader =
-            |old: Option<&PackedPartition>, new: Option<&PackedPartition>| {
-                old.zip(new).is_some_and(|(old, new)| old.may_have_other_leader(new))
-            };
+        let has_other_leader = |old: Option<&PackedPartition>, new: Option<&PackedPartition>| {
+            old.zip(new).is_some_and(|(old, new)| old.has_other_leader(new))
+        };
         let before = &self.before.packed_partitions;
         let after = &self.after.packed_partitions;
-        let changes =
-            before.diff_by(after, may_have_other_leader).filter_map(move |(ordinal, old, new)| {
+        let packed =
+            before.diff_by(after, has_other_leader).filter_map(move |(ordinal, old, new)| {
                 let old = old?;
                 let new = new?;
-                if old.is_out_of_line() || new.is_out_of_line() {
-                    let mut changes = self.changes_at(ordinal, Some(old), Some(new));
-                    return changes.find_map(|change| PartitionLeaderChange::of(&change));
-                }
-
                 let is_same_partition =
                     old.topic_slot == new.topic_slot && self.has_same_ordinals(old.topic_slot);
                 if !is_same_partition {
@@ -167,8 +168,15 @@ impl<'a> TopicsDiff<'a> {
                 Some(new.leader_change(old, self.after.partition_id(ordinal, new)?))
             });
 
-        let out_of_line = self.out_of_line_changes();
-        changes.chain(out_of_line.filter_map(|change| PartitionLeaderChange::of(&change)))
+        // If a partition is stored out of line in either version, a new leader changes that entry.
+        let entries = diff_maps(&self.before.out_of_line, &self.after.out_of_line);
+        let out_of_line = entries.filter_map(move |entry| {
+            let ordinal = *entry.key;
+            let (old, new) = before.get(ordinal).zip(after.get(ordinal))?;
+            let mut changes = self.changes_at(ordinal, Some(old), Some(new));
+            changes.find_map(|change| PartitionLeaderChange::of(&change))
+        });
+        packed.chain(out_of_line)
     }
 
     /// The topics of both versions.
@@ -179,7 +187,7 @@ impl<'a> TopicsDiff<'a> {
 
     /// Compares the packed partitions of topics that were not relocated.
     fn changes_by_ordinal(self) -> impl Iterator<Item = Change<PartitionId, Partition>> + use<'a> {
-        let TopicsDiff { before, after } = self;
+        let TopicsDiff { before, after, .. } = self;
         let changes = before
             .packed_partitions
             .diff(&after.packed_partitions)
@@ -190,7 +198,7 @@ impl<'a> TopicsDiff<'a> {
     /// Partitions that are stored out of line and have changed while their packed form has stayed
     /// the same.
     fn out_of_line_changes(self) -> impl Iterator<Item = Change<PartitionId, Partition>> + use<'a> {
-        let TopicsDiff { before, after } = self;
+        let TopicsDiff { before, after, .. } = self;
         diff_maps(&before.out_of_line, &after.out_of_line).flat_map(move |change| {
             let ordinal = *change.key;
             let old = before.packed_partitions.get(ordinal);
@@ -209,7 +217,11 @@ impl<'a> TopicsDiff<'a> {
         before: Option<&'a PackedPartition>,
         after: Option<&'a PackedPartition>,
     ) -> impl Iterator<Item = Change<PartitionId, Partition>> + use<'a> {
-        let steady = |packed: &&PackedPartition| self.has_same_ordinals(packed.topic_slot);
+        let steady = |packed: &&PackedPartition| {
+            let topic = self.after.slots.get(packed.topic_slot);
+            topic.is_some_and(|topic| self.includes(topic))
+                && self.has_same_ordinals(packed.topic_slot)
+        };
         let old = before.filter(steady);
         let new = after.filter(steady);
         let pairs = match (old, new) {
@@ -244,10 +256,10 @@ impl<'a> TopicsDiff<'a> {
         self,
         id: TopicId,
     ) -> impl Iterator<Item = Change<PartitionId, Partition>> + use<'a> {
-        let old = self.before.by_id(id).into_iter().flat_map(Topic::partitions);
-        let new = self.after.by_id(id).into_iter().flat_map(Topic::partitions);
-        let mut old = old.peekable();
-        let mut new = new.peekable();
+        let [mut old, mut new] = [self.before, self.after].map(|topics| {
+            let topic = topics.by_id(id).filter(|topic| self.includes(topic.entry));
+            topic.into_iter().flat_map(Topic::partitions).peekable()
+        });
         std::iter::from_fn(move || {
             let index = match (old.peek(), new.peek()) {
                 (Some((old_index, _)), Some((new_index, _))) => *old_index.min(new_index),

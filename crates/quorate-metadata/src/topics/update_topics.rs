@@ -137,7 +137,7 @@ impl Topics {
     }
 
     /// Changes a partition that exists.
-    pub(crate) fn update_partition(
+    fn update_partition(
         &mut self,
         id: PartitionId,
         change: impl FnOnce(&Partition) -> Result<Partition, InvalidRecordKind>,
@@ -156,23 +156,23 @@ impl Topics {
         Ok(())
     }
 
-    /// The partitions of one topic, or of all topics, that have an ELR or last known ELR.
-    pub(crate) fn partitions_with_elr(&self, topic: Option<TopicId>) -> Vec<PartitionId> {
-        let has_elr = |ordinal: u32, packed: &PackedPartition| {
-            if packed.is_out_of_line() {
-                self.out_of_line.get(&ordinal).is_some_and(|partition| partition.has_elr())
-            } else {
-                packed.has_elr()
-            }
-        };
+    /// Removes the ELRs and last known ELRs of one topic, or of all topics. Adds `epoch_increment`
+    /// to the partition epoch of each partition that had one.
+    pub(crate) fn clear_elrs(&mut self, topic: Option<TopicId>, epoch_increment: i32) {
         let of_topic = topic.and_then(|id| self.by_id(id)).into_iter();
         let of_all = topic.is_none().then(|| self.packed_partitions.iter_from(0)).into_iter();
-        of_topic
+        let ordinals: Vec<u32> = of_topic
             .flat_map(|topic| topic.packed_partitions(0))
             .chain(of_all.flatten())
-            .filter(|(ordinal, packed)| has_elr(*ordinal, packed))
-            .filter_map(|(ordinal, packed)| self.partition_id(ordinal, packed))
-            .collect()
+            .filter_map(|(ordinal, packed)| packed.has_elr().then_some(ordinal))
+            .collect();
+
+        // No index depends on the ELRs.
+        for ordinal in ordinals {
+            if let Some(packed) = self.packed_partitions.get_mut(ordinal) {
+                packed.clear_elr(epoch_increment);
+            }
+        }
     }
 
     /// Extends the range of ordinals of a topic to `len`. Relocates the topic if its range cannot

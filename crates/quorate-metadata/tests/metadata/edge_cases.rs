@@ -9,6 +9,7 @@ use crate::common::*;
 use quorate_metadata::{
     ConfigResource, Delta, Features, MetadataImage, MetadataVersion, PartitionId, SnapshotRecords,
 };
+use quorate_protocol::extensions::{Extension, SingleOwnerTopic};
 use quorate_protocol::records::*;
 use quorate_types::{DirectoryId, NodeId, Uuid};
 
@@ -34,6 +35,27 @@ fn a_topic_deleted_and_created_again_moves_its_local_replicas_to_the_new_id() {
     assert_eq!(elected, [id(2)]);
     assert_eq!(delta.local_changes(NodeId(2)).followers.len(), 1);
     assert!(delta.local_changes(NodeId(3)).is_empty());
+}
+
+#[test]
+fn the_changed_shards_of_a_delta_omit_replicated_partitions() {
+    let mut shards = TopicRecord { name: "s".into(), topic_id: id(1).0, ..Default::default() };
+    SingleOwnerTopic::default().add_to(&mut shards.unknown_tags);
+    let both = |index| [1, 2].map(|topic| partition(topic, index, &[1], 1).into());
+
+    let empty = image([]);
+    let created = image_after(&empty, [shards.into(), topic("r", 2)].into_iter().chain(both(0)));
+    let changed = image_after(&created, [change(1, 0).into(), change(2, 0).into()]);
+    let grown = image_after(&changed, both(1));
+    let removed = image_after(&grown, [remove_topic(1), remove_topic(2)]);
+
+    for pair in [empty, created, changed, grown, removed].windows(2) {
+        let delta = Delta::new(pair[0].clone(), pair[1].clone());
+        let expected: Vec<_> =
+            delta.partitions().filter(|change| change.key.topic == id(1)).collect();
+        assert!(!expected.is_empty());
+        assert_eq!(Vec::from_iter(delta.shards()), expected);
+    }
 }
 
 #[test]
@@ -192,6 +214,29 @@ fn clearing_elrs_changes_only_partitions_with_an_elr() {
     let topic = image.topics().by_name("a").unwrap();
     let epochs: Vec<_> = topic.partitions().map(|(_, p)| p.partition_epoch.0).collect();
     assert_eq!(epochs, [1, 0]);
+}
+
+#[test]
+fn a_cleared_elr_stays_cleared_however_many_replicas_the_partition_has() {
+    for replicas in [&[1, 2][..], &[1, 2, 3, 4]] {
+        let with_elr = PartitionRecord {
+            isr: vec![1],
+            eligible_leader_replicas: Some(vec![2]),
+            ..partition(1, 0, replicas, 1)
+        };
+        let state = |image: &MetadataImage| {
+            let partition = image.topics().partition(PartitionId::new(id(1), 0)).unwrap();
+            (partition.elr.len(), partition.partition_epoch.0)
+        };
+
+        let before = image([feature(Features::ELR, 1), topic("a", 1), with_elr.into()]);
+        let clear = || ClearElrRecord::default().into();
+        let cleared = image_after(&before, [clear(), clear()]);
+        let changed = image_after(&cleared, [change(1, 0).into()]);
+        assert_eq!([&before, &cleared, &changed].map(state), [(1, 0), (0, 1), (0, 2)]);
+        assert_eq!(cleared.topics().elr_members_on(NodeId(2)).count(), 0);
+        assert_eq!(Delta::new(before, cleared).partitions().count(), 1);
+    }
 }
 
 #[test]
