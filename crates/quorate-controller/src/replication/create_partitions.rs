@@ -17,6 +17,9 @@ use crate::partitions::placement_rules::check_rules_of_new_partitions;
 use crate::records::partition_record;
 use crate::shards::manual_shards_error;
 
+/// Copying this many replicas within the image takes about as long as a record.
+const COPIED_REPLICAS_PER_BUDGET_UNIT: usize = 16;
+
 /// The partitions that a valid request adds.
 struct AddedPartitions {
     topic: TopicId,
@@ -92,6 +95,10 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 }
             }
         };
+
+        // To make room, the image may have to copy the partitions that the topic already has.
+        let replica_count = (added.start as usize).saturating_mul(added.replication_factor);
+        proposal.spend_budget(replica_count / COPIED_REPLICAS_PER_BUDGET_UNIT);
 
         let version = proposal.image().features().metadata_version();
         for (index, partition) in (added.start..).zip(&partitions) {

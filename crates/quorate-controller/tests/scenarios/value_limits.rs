@@ -5,14 +5,15 @@ use quorate_controller::{ConfigKey, ConfigType, Plugins};
 use quorate_engine::CommandError;
 use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_protocol::extensions::{BrokerLabels, Extension, WorkerLabel, WorkerRegistration};
+use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_protocol::messages::describe_configs::DescribeConfigsResource;
 use quorate_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig,
 };
 use quorate_protocol::messages::{
-    AlterConfigsResponse, DescribeConfigsRequest, IncrementalAlterConfigsRequest,
-    IncrementalAlterConfigsResponse,
+    AlterConfigsResponse, CreatePartitionsRequest, CreatePartitionsResponse,
+    DescribeConfigsRequest, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 use quorate_protocol::records::{Feature, MetadataRecord};
 use quorate_types::ErrorCode::{self, InvalidConfig, InvalidRegistration, None as NoError};
@@ -254,6 +255,27 @@ fn a_minimum_isr_changes_in_steps_if_its_topics_have_many_partitions() {
     let from = cluster.node.end();
     let request = set_each(TOPIC, &names, "min.insync.replicas", "2");
     let _: IncrementalAlterConfigsResponse = cluster.send_request(request);
+    assert!(cluster.node.log().read(from, cluster.node.end()).len() > 1);
+}
+
+#[test]
+fn large_topics_grow_in_steps_although_they_gain_few_partitions() {
+    let (mut cluster, _) = cluster_with_throttles(0);
+    let names = Vec::from_iter((0..6).map(|number| format!("large-{number}")));
+    for name in &names {
+        assert_eq!(cluster.create_topic(placed_topic(name, 9_000, 1)).error_code, NoError);
+    }
+
+    let from = cluster.node.end();
+    let topics = names.into_iter().map(|name| CreatePartitionsTopic {
+        name,
+        count: 9_001,
+        assignments: None,
+        ..Default::default()
+    });
+    let request = CreatePartitionsRequest { topics: topics.collect(), ..Default::default() };
+    let response: CreatePartitionsResponse = cluster.send_request(request);
+    assert!(response.results.iter().all(|topic| topic.error_code == NoError));
     assert!(cluster.node.log().read(from, cluster.node.end()).len() > 1);
 }
 

@@ -5,6 +5,8 @@
 //! - A partition is a [`PackedPartition`] of 44 bytes in an immutable [`RadixTree`]. Its index is
 //!   its ordinal. A topic has a contiguous range of ordinals, and is relocated if the range cannot
 //!   grow. Partitions that do not fit into this form are stored out of line.
+//! - A relocation copies the whole topic, which would stall a node if the topic is large. So a topic
+//!   that becomes large is relocated once, to a range with room for a million partitions.
 //! - A topic has a slot, a small number that its partitions refer to.
 //! - [`TopicIndexes`] contains the indexes.
 //!
@@ -31,7 +33,7 @@ use quorate_types::{DirectoryId, NodeId, TopicId};
 
 use self::bitmap::Bitmap;
 use self::directory_interner::DirectoryInterner;
-use self::ordinal_allocator::OrdinalAllocator;
+use self::ordinal_allocator::Ordinals;
 use self::packed_partition::PackedPartition;
 pub use self::partition::{DirectoryList, LeaderRecovery, NodeList, Partition, PartitionId};
 pub use self::partition_selection::Selection;
@@ -53,7 +55,7 @@ pub struct Topics {
     free_slots: Bitmap,
     packed_partitions: RadixTree<PackedPartition>,
     out_of_line: OrdMap<u32, Arc<Partition>>,
-    ordinals: OrdinalAllocator,
+    ordinals: Ordinals,
     directories: DirectoryInterner,
     partition_count: usize,
     indexes: TopicIndexes,

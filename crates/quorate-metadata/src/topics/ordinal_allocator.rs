@@ -1,19 +1,57 @@
 //! Allocates ranges of ordinals to topics.
 
+use std::ops::Range;
+
 use im::OrdMap;
 
 /// The maximum number of free ranges that an allocation checks for enough room.
 const MAX_CHECKED_RANGES: usize = 32;
 
-/// The free ordinals: all from the tail on, and the ranges of deleted topics.
-#[derive(Clone, Default, PartialEq, Eq, Debug)]
+/// The lower half of the ordinals is for small topics, and the upper half for large ones.
+pub(super) const FIRST_LARGE_ORDINAL: u32 = 1 << 31;
+
+/// The free ordinals of both halves.
+#[derive(Clone)]
+pub(super) struct Ordinals {
+    pub(super) small: OrdinalAllocator,
+    pub(super) large: OrdinalAllocator,
+}
+
+impl Default for Ordinals {
+    fn default() -> Ordinals {
+        Ordinals {
+            small: OrdinalAllocator::new(0..FIRST_LARGE_ORDINAL),
+            large: OrdinalAllocator::new(FIRST_LARGE_ORDINAL..u32::MAX),
+        }
+    }
+}
+
+impl Ordinals {
+    /// The allocator of the half that contains the ordinal.
+    pub(super) fn half_of(&mut self, ordinal: u32) -> &mut OrdinalAllocator {
+        if ordinal < FIRST_LARGE_ORDINAL { &mut self.small } else { &mut self.large }
+    }
+
+    /// The number of allocated ordinals.
+    pub(super) fn allocated_count(&self) -> u32 {
+        self.small.allocated_count() + self.large.allocated_count()
+    }
+}
+
+/// The free ordinals within some bounds: all from the tail on, and the ranges of deleted topics.
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct OrdinalAllocator {
+    bounds: Range<u32>,
     tail: u32,
     /// The lengths of the free ranges by their start. Adjacent ranges are merged.
     holes: OrdMap<u32, u32>,
 }
 
 impl OrdinalAllocator {
+    fn new(bounds: Range<u32>) -> OrdinalAllocator {
+        OrdinalAllocator { tail: bounds.start, bounds, holes: OrdMap::new() }
+    }
+
     /// Allocates a range. Returns `None` if there are no ordinals left.
     pub(super) fn allocate(&mut self, len: u32) -> Option<u32> {
         let mut holes = self.holes.iter().take(MAX_CHECKED_RANGES);
@@ -27,18 +65,14 @@ impl OrdinalAllocator {
     /// Allocates a range after all others.
     pub(super) fn allocate_at_end(&mut self, len: u32) -> Option<u32> {
         let first = self.tail;
-        self.tail = self.tail.checked_add(len)?;
+        self.tail = first.checked_add(len).filter(|tail| *tail <= self.bounds.end)?;
         Some(first)
     }
 
     /// Allocates the ordinals from `end` on if they are free, to extend a range.
     pub(super) fn extend_range(&mut self, end: u32, len: u32) -> bool {
         if end == self.tail {
-            let Some(tail) = self.tail.checked_add(len) else {
-                return false;
-            };
-            self.tail = tail;
-            return true;
+            return self.allocate_at_end(len).is_some();
         }
         let Some(room) = self.holes.get(&end).copied().filter(|room| *room >= len) else {
             return false;
@@ -50,9 +84,8 @@ impl OrdinalAllocator {
         true
     }
 
-    /// The number of allocated ordinals.
-    pub(super) fn allocated_count(&self) -> u32 {
-        self.tail - self.holes.values().sum::<u32>()
+    fn allocated_count(&self) -> u32 {
+        self.tail - self.bounds.start - self.holes.values().sum::<u32>()
     }
 
     /// Frees a range.
@@ -99,7 +132,7 @@ mod tests {
         fn allocated_ranges_never_overlap_and_freed_ones_are_reused(
             steps in prop::collection::vec((0..3u8, 1..6u32, any::<prop::sample::Index>()), 0..200),
         ) {
-            let mut space = OrdinalAllocator::default();
+            let mut space = OrdinalAllocator::new(7..u32::MAX);
             let mut runs: Vec<(u32, u32)> = Vec::new();
             for (what, len, which) in steps {
                 match what {
@@ -128,15 +161,17 @@ mod tests {
             for (first, len) in runs {
                 space.free(first, len);
             }
-            prop_assert_eq!(space, OrdinalAllocator::default());
+            prop_assert_eq!(space, OrdinalAllocator::new(7..u32::MAX));
         }
     }
 
     #[test]
     fn allocation_fails_without_free_ordinals() {
-        let mut space = OrdinalAllocator::default();
-        assert_eq!(space.allocate(u32::MAX), Some(0));
-        assert_eq!(space.allocate(1), None);
-        assert!(!space.extend_range(u32::MAX, 1));
+        for end in [FIRST_LARGE_ORDINAL, u32::MAX] {
+            let mut space = OrdinalAllocator::new(0..end);
+            assert_eq!(space.allocate(end), Some(0));
+            assert_eq!(space.allocate(1), None);
+            assert!(!space.extend_range(end, 1));
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Selections of partitions, and walks over them while they change.
 //!
-//! A walk follows the ordinals. A relocated topic gets ordinals after all others, so a walk that
+//! A walk follows the ordinals. A relocated topic always gets higher ordinals, so a walk that
 //! continues later visits all partitions that existed at its start, some possibly twice. The walk
 //! may miss partitions that are created meanwhile.
 

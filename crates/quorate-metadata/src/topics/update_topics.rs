@@ -5,12 +5,19 @@ use std::sync::Arc;
 use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::TopicId;
 
+use super::ordinal_allocator::FIRST_LARGE_ORDINAL;
 use super::topic_indexes::IndexedFields;
 use super::{PackedPartition, Partition, PartitionId, TopicEntry, Topics};
 use crate::InvalidRecordKind;
 
 /// The limit for partition indexes. Kafka's controller creates at most 10,000 partitions at once.
 const MAX_PARTITIONS: i32 = 1 << 24;
+
+/// A topic with more replicas is large. Relocating this many takes about 10 ms.
+const MAX_SMALL_TOPIC_REPLICAS: usize = 32_768;
+
+/// A large topic reserves this many ordinals. Unused ordinals cost no memory.
+const LARGE_TOPIC_ORDINALS: u32 = 1 << 20;
 
 impl Topics {
     /// Adds a topic without partitions.
@@ -59,7 +66,7 @@ impl Topics {
         let slot = self.by_id.remove(&id).ok_or(InvalidRecordKind::UnknownTopic(id))?;
         let entry = self.slots.get(slot).cloned().ok_or(InvalidRecordKind::UnknownTopic(id))?;
         self.remove_partitions(&entry);
-        self.ordinals.free(entry.first_ordinal, entry.ordinal_count);
+        self.ordinals.half_of(entry.first_ordinal).free(entry.first_ordinal, entry.ordinal_count);
         self.slots.set(slot, None);
         self.free_slots.insert(slot);
         self.by_name.remove(&entry.name);
@@ -109,8 +116,9 @@ impl Topics {
         }
 
         let index = id.index as u32;
-        let first =
-            self.extend_ordinals(slot, index + 1).ok_or(InvalidRecordKind::CapacityExceeded)?;
+        let first = self
+            .extend_ordinals(slot, index + 1, partition.replicas.len())
+            .ok_or(InvalidRecordKind::CapacityExceeded)?;
         self.replace_partition(first + index, slot, Some(partition));
         Ok(())
     }
@@ -177,25 +185,43 @@ impl Topics {
 
     /// Extends the range of ordinals of a topic to `len`. Relocates the topic if its range cannot
     /// grow. Returns its first ordinal, or `None` if there are no ordinals left.
-    fn extend_ordinals(&mut self, slot: u32, len: u32) -> Option<u32> {
+    fn extend_ordinals(&mut self, slot: u32, len: u32, replication_factor: usize) -> Option<u32> {
         let entry = self.slots.get(slot)?;
         let first = entry.first_ordinal;
         let old = entry.ordinal_count;
         if len <= old {
             return Some(first);
         }
-        if old > 0 && self.ordinals.extend_range(first + old, len - old) {
+
+        // A topic that has become large moves while that is still cheap, even if it could grow in
+        // place. If the upper half is full, the topic continues like a small one.
+        let replica_count = (entry.partition_count as usize).saturating_mul(replication_factor);
+        if replica_count > MAX_SMALL_TOPIC_REPLICAS && first < FIRST_LARGE_ORDINAL {
+            let len = len.max(LARGE_TOPIC_ORDINALS);
+            if let Some(to) = self.ordinals.large.allocate(len) {
+                return self.relocate(slot, to, len);
+            }
+        }
+
+        let ordinals = self.ordinals.half_of(first);
+        if old > 0 && ordinals.extend_range(first + old, len - old) {
             self.slots.get_mut(slot)?.ordinal_count = len;
             return Some(first);
         }
 
-        // A relocated topic gets spare ordinals, so that it is relocated less often. The topic is
-        // placed after all other topics, so that a running walk does not miss it.
+        // A relocated topic gets spare ordinals, so that it is relocated less often. The topic gets
+        // higher ordinals than before, so that a running walk does not miss it.
         let len = len.max(old + old / 2);
         let to = match old {
-            0 => self.ordinals.allocate(len)?,
-            _ => self.ordinals.allocate_at_end(len)?,
+            0 => ordinals.allocate(len)?,
+            _ => ordinals.allocate_at_end(len)?,
         };
+        self.relocate(slot, to, len)
+    }
+
+    /// Moves a topic to the allocated range of `len` ordinals at `to`, and returns `to`.
+    fn relocate(&mut self, slot: u32, to: u32, len: u32) -> Option<u32> {
+        let TopicEntry { first_ordinal: first, ordinal_count: old, .. } = *self.slots.get(slot)?;
 
         for from in self.ordinals_of(slot) {
             let packed = self.packed_partitions.get(from);
@@ -210,7 +236,7 @@ impl Topics {
             self.replace_partition(ordinal, slot, moved.as_ref());
         }
 
-        self.ordinals.free(first, old);
+        self.ordinals.half_of(first).free(first, old);
         let entry = self.slots.get_mut(slot)?;
         entry.first_ordinal = to;
         entry.ordinal_count = len;

@@ -1,7 +1,7 @@
 //! Selections of partitions, and the changes that one broker sees.
 
 use quorate_metadata::__private::{SelectionPosition, select_chunk};
-use quorate_metadata::{Delta, MetadataVersion, PartitionId, Selection};
+use quorate_metadata::{Delta, MetadataImage, MetadataVersion, PartitionId, Selection};
 use quorate_protocol::records::*;
 use quorate_types::{DirectoryId, NodeId};
 
@@ -38,6 +38,60 @@ fn a_walk_in_chunks_finds_each_selected_partition_however_many_replicas_it_has()
             assert!(second.next.is_none());
         }
     }
+}
+
+/// Adds partitions to topic 1. A new topic behind it keeps it from growing in place.
+fn grow_before_a_neighbor(image: &MetadataImage, count: i32, replicas: &[i32]) -> MetadataImage {
+    let neighbor = 2 + image.topics().len() as u8;
+    let neighbor_size = image.topics().partition_count().min(100_000) as i32 * 2;
+    let start = image.topics().by_id(id(1)).unwrap().partition_count() as i32;
+
+    // One partition with a high index makes the neighbor too wide for the earlier holes.
+    let behind = [
+        topic(&format!("n{neighbor}"), neighbor),
+        partition(neighbor, neighbor_size, &[9], 9).into(),
+    ];
+    let added = (start..count).map(|index| partition(1, index, replicas, 1).into());
+    image_after(image, behind.into_iter().chain(added))
+}
+
+#[test]
+fn a_large_topic_grows_without_being_copied() {
+    let wide = Vec::from_iter(1..=40);
+    for (replicas, count) in [(&[1, 2, 3][..], 12_000), (&wide, 900)] {
+        let position = |image: &MetadataImage| {
+            SelectionPosition::of(image.topics(), PartitionId::new(id(1), 0)).unwrap()
+        };
+        let large = grow_before_a_neighbor(&image([topic("a", 1)]), count, replicas);
+        let larger = grow_before_a_neighbor(&large, 2 * count, replicas);
+        assert_eq!(position(&larger), position(&large));
+        assert_eq!(larger.topics().find_index_error(), None);
+        assert!(reload_from_snapshot(&larger).unwrap().topics() == larger.topics());
+
+        let without = image_after(&larger, [remove_topic(1)]);
+        assert_eq!(without.topics().find_index_error(), None);
+        assert_eq!(Delta::new(larger, without).partitions().count(), 2 * count as usize);
+    }
+}
+
+#[test]
+fn a_topic_that_becomes_large_is_missed_neither_by_a_walk_nor_by_a_delta() {
+    let small = grow_before_a_neighbor(&image([topic("a", 1)]), 10_000, &[1, 2, 3]);
+    let selection = Selection::LedBy(NodeId(1));
+    let first = select_chunk(small.topics(), selection, SelectionPosition::default(), 5_000);
+
+    let large = grow_before_a_neighbor(&small, 20_000, &[1, 2, 3]);
+    let rest = select_chunk(large.topics(), selection, first.next.unwrap(), 100_000);
+    assert!(rest.partitions.iter().map(|(id, _)| id.index).eq(0..20_000));
+
+    // A topic can also outgrow the room that a large topic reserves.
+    let outgrown = image_after(&large, [partition(1, 5_000_000, &[1, 2, 3], 1).into()]);
+    assert_eq!(outgrown.topics().find_index_error(), None);
+
+    let delta = Delta::new(small, outgrown);
+    let changes = delta.partitions().filter(|change| change.key.topic == id(1));
+    assert!(changes.map(|change| change.key.index).eq((10_000..20_000).chain([5_000_000])));
+    assert_eq!(delta.leader_changes().count(), 0);
 }
 
 #[test]
