@@ -109,12 +109,15 @@ impl ShardTimers {
     }
 
     pub(crate) fn overdue(&self, now: MonoTime) -> OverdueShards {
-        let unserved = self.unserved.iter().filter(|(_, at)| now.since(**at) >= MAX_UNSERVED_TIME);
-        let preparing = self.preparing.iter().filter(|(_, at)| now.since(**at) >= MAX_PREPARE_TIME);
+        let exceeding = |starts: &BTreeMap<PartitionId, MonoTime>, limit| {
+            let times = starts.iter().map(|(id, at)| (*id, now.since(*at)));
+            times.filter(|(_, time)| *time >= limit).collect()
+        };
         let deletions =
             self.deletions.iter().filter(|(_, at)| now.since(**at) >= MAX_DELETION_TIME);
         OverdueShards {
-            shards: unserved.chain(preparing).map(|(id, at)| (*id, now.since(*at))).collect(),
+            unserved: exceeding(&self.unserved, MAX_UNSERVED_TIME),
+            preparing: exceeding(&self.preparing, MAX_PREPARE_TIME),
             deletions: deletions.map(|(topic, _)| *topic).collect(),
         }
     }
@@ -130,9 +133,21 @@ fn time_without_lease(image: &MetadataImage, worker: NodeId) -> Option<Duration>
 /// The shards and the deletions that take too long, as one controller has timed them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OverdueShards {
-    /// How long each of these shards has been unserved or preparing.
-    shards: BTreeMap<PartitionId, Duration>,
+    /// How long each shard has been in that state, sorted by shard. The event loop makes these lists
+    /// for each reading of the metrics, and a map of a million shards would take too long to build.
+    unserved: Vec<(PartitionId, Duration)>,
+    preparing: Vec<(PartitionId, Duration)>,
     deletions: BTreeSet<TopicId>,
+}
+
+impl OverdueShards {
+    /// How long a shard has been unserved or preparing, if it is overdue.
+    fn time_of(&self, shard: PartitionId) -> Option<Duration> {
+        [&self.preparing, &self.unserved].into_iter().find_map(|times| {
+            let place = times.binary_search_by_key(&shard, |(id, _)| *id).ok()?;
+            Some(times[place].1)
+        })
+    }
 }
 
 /// The shards that need attention. Each shard is in one list.
@@ -290,7 +305,7 @@ impl ShardCheck {
         let id = PartitionId::new(topic.id(), index);
         let phase = ShardPhase::of(shard);
         let is_unowned = phase == ShardPhase::Unowned;
-        let overdue_time = self.overdue.shards.get(&id);
+        let overdue_time = self.overdue.time_of(id);
         let lacks_lease =
             phase.serving_owner().is_some_and(|owner| self.workers_without_lease.contains(&owner));
 
@@ -330,7 +345,7 @@ impl ShardCheck {
             } else if let Some(time) = overdue_time {
                 let what =
                     if phase.serving_owner().is_some() { " for" } else { "; not served for" };
-                state += &format!("{what} {}", format_duration(*time));
+                state += &format!("{what} {}", format_duration(time));
             }
 
             if let Some(obstacle) = obstacle {
