@@ -171,7 +171,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     ///
     /// A single-owner topic is only marked as deleted. It is removed when the owners have deleted
     /// its shards. A further call abandons the shards that are quarantined or have failed five
-    /// times, and leaves their data behind.
+    /// times, and leaves their data behind. With more than 10,000 failing shards, that may need
+    /// several calls.
     ///
     /// # Errors
     /// If the topic does not exist.

@@ -18,6 +18,9 @@ use crate::partitions::active_brokers::ActiveBrokers;
 use crate::partitions::for_each_selected;
 use crate::partitions::placement_rules::check_rules_of_move;
 
+/// How many failures a further deletion of a topic reads. Reading a million takes a third of a second.
+const MAX_CHECKED_FAILURES: usize = 100_000;
+
 impl<C: ControllerContext> ShardControlManager<'_, C> {
     /// The record that moves a shard to the single worker in `replicas`, or cancels the move if
     /// `replicas` is `None`. Returns `None` if the shard is already on that worker or moving there,
@@ -118,9 +121,10 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         proposal: &mut Proposal<'_, C>,
         topic: TopicId,
     ) -> Result<(), EarlyReturn> {
+        // A deleted shard loses its failure, so repeated calls also reach the later failures.
         let image = proposal.image().clone();
-        let failing = image.shard_failures(topic).filter(|(_, failure)| is_persistent(failure));
-        for (index, _) in failing {
+        let failures = image.shard_failures(topic).take(MAX_CHECKED_FAILURES);
+        for (index, _) in failures.filter(|(_, failure)| is_persistent(failure)) {
             if proposal.remaining_batch_records() == 0 {
                 break;
             }
