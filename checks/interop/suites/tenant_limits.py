@@ -516,22 +516,26 @@ class TenantLimitsSuite:
 
     @step("the minimum ISR of a million partitions changes while each of them has an ELR", needs=["stored_values"])
     def eligible_replicas(self):
-        def change(value, is_dry_run):
-            configs = entries({"min.insync.replicas": value}, configOperation=requests.SET)
-            resources = [requests.resource(self.store, "large", at, 0) | {"configs": configs} for at in range(100)]
-            self.succeed("IncrementalAlterConfigs", [{"resources": resources, "validateOnly": is_dry_run}])
-            self.measure(f"the minimum ISR {value}, dry run: {is_dry_run}")
+        self.change_min_isr_beside_elrs("large", 100)
+        return self.conclude("ELRs")
 
-        change("3", False)
+    def set_configs(self, kind, topic_count, configs):
+        """Changes the stored topics of a kind in one request, after a dry run."""
+        changes = entries(configs, configOperation=requests.SET)
+        resources = [requests.resource(self.store, kind, at, 0) | {"configs": changes} for at in range(topic_count)]
+        for is_dry_run in (True, False):
+            self.succeed("IncrementalAlterConfigs", [{"resources": resources, "validateOnly": is_dry_run}])
+            self.measure(f"setting {list(configs)} of t-{kind}, dry run: {is_dry_run}")
+
+    def change_min_isr_beside_elrs(self, kind, topic_count):
+        self.set_configs(kind, topic_count, {"min.insync.replicas": "100"})
         for broker in (broker for broker in BROKERS if broker % 3 == 0):
             body = {"brokerId": broker, "brokerEpoch": self.store.epochs[broker], "wantFence": True}
             self.succeed("BrokerHeartbeat", [body], "admin")
             del self.heartbeats[broker]
         self.measure("fencing a rack")
 
-        change("2", True)
-        change("2", False)
-        return self.conclude("ELRs")
+        self.set_configs(kind, topic_count, {"min.insync.replicas": "2"})
 
     @step("the topics are deleted, the large ones with 100 requests in a row", needs=["stored_values"])
     def deletions(self):
@@ -563,15 +567,81 @@ class TenantLimitsSuite:
         self.server("controller").wait_for(f"worker {absent['brokerId']} unregistered", 120)
         return self.conclude("last owners")
 
-    def start_with_million_shards(self, node_id, report_kinds):
-        """Starts a new controller with one worker, which sends a kind of report for each of the first topics."""
-        # Beside 10,000 workers, a step moves only a few shards, and this would take hours.
+    @step("one request adds a partition to each of 100 large topics, on a controller without workers")
+    def growing_topics(self):
+        self.replace_controller(7)
+        self.create_topics("large", 100, 1, 9900)
+
+        body = requests.create_partitions(self.store, 100, topics="large")
+        self.succeed("CreatePartitions", [body, body | {"validateOnly": False}])
+        return self.conclude("growing topics")
+
+    @step("one topic grows to a million partitions beside other topics, and its minimum ISR changes beside ELRs")
+    def largest_topic(self):
+        self.replace_controller(4)
+        self.grow_topic("largest", 990_000, 3)
+        self.change_min_isr_beside_elrs("largest", 1)
+        return self.conclude("the largest topic")
+
+    @step("the same with 100 replicas for each of 30,000 partitions")
+    def widest_topic(self):
+        self.replace_controller(5)
+        self.grow_topic("widest", 30_000, 100)
+        self.change_min_isr_beside_elrs("widest", 1)
+        return self.conclude("the widest topic")
+
+    @step("the same with four replicas, which the image stores in another form")
+    def largest_unpacked_topic(self):
+        self.replace_controller(8)
+        self.grow_topic("unpacked", 750_000, 4)
+        self.change_min_isr_beside_elrs("unpacked", 1)
+        return self.conclude("the largest topic with four replicas")
+
+    @step("one topic grows to a million shards that fail, gets placement rules, and is deleted 100 times")
+    def largest_shard_topic(self):
+        self.replace_controller(6)
+        self.start_workers([FIRST_WORKER])
+        self.grow_topic("shards", 990_000, 1, {"quorate.single.owner": "true"})
+
+        for _ in range(990_000 // 256):
+            body = requests.heartbeat(self.store, FIRST_WORKER, 256, requests.FAILED)
+            self.succeed("BrokerHeartbeat", [body], "admin")
+        self.measure("failures of all shards")
+
+        self.set_configs("shards", 1, requests.rules(512))
+        self.succeed("DeleteTopics", [{"topics": [{"name": "t-shards-0"}], "timeoutMs": 60_000}] * REPEATS)
+        time.sleep(5)  # for the periodic tasks
+        result = self.conclude("the largest topic of shards")
+        return f"{result}; {self.compare_with_restart()}"
+
+    def grow_topic(self, kind, partitions, factor, configs=None):
+        def growth(name, count):
+            return {"topics": [{"name": name, "count": count, "assignments": None}], "timeoutMs": 120_000}
+
+        increment = min(9900, 100_000 // factor)
+        self.create_topics(kind, 1, 1, increment, factor, configs)
+
+        for count in range(2 * increment, partitions + 1, increment):
+            # A small topic that cannot grow in place moves behind the large one, which then cannot either.
+            self.create_topics(f"small-{count}", 2, 2)
+            self.succeed("CreatePartitions", [growth(f"t-small-{count}-0", 2)])
+
+            body = growth(f"t-{kind}-0", count)
+            self.succeed("CreatePartitions", [body | {"validateOnly": True}, body])
+            self.measure(f"growing to {count} partitions")
+
+    def replace_controller(self, node_id):
+        """Starts a new controller without topics and workers."""
         if self.broker:
             self.broker.server.kill()
         self.server("controller").kill()
         self.broker, self.heartbeats, self.peaks = None, {}, {"controller": 0}
         self.start_controller(node_id)
 
+    def start_with_million_shards(self, node_id, report_kinds):
+        """Starts a new controller with one worker, which sends a kind of report for each of the first topics."""
+        # Beside 10,000 workers, a step moves only a few shards, and this would take hours.
+        self.replace_controller(node_id)
         self.start_workers([FIRST_WORKER])
         self.create_topics("many", 100, 1, 9900, 1, {"quorate.single.owner": "true"})
 
