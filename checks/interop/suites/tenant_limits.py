@@ -597,6 +597,16 @@ class TenantLimitsSuite:
         self.change_min_isr_beside_elrs("unpacked", 1)
         return self.conclude("the largest topic with four replicas")
 
+    @step("one topic grows to a million shards without a worker, and then once more with a worker")
+    def largest_unowned_topic(self):
+        self.replace_controller(9)
+        self.grow_topic("unowned", 990_000, 1, {"quorate.single.owner": "true"})
+
+        self.start_workers([FIRST_WORKER])
+        body = {"topics": [{"name": "t-unowned-0", "count": 990_001, "assignments": None}], "timeoutMs": 120_000}
+        self.succeed("CreatePartitions", [body | {"validateOnly": True}] * REPEATS)
+        return self.conclude("the largest topic without owners")
+
     @step("one topic grows to a million shards that fail, gets placement rules, and is deleted 100 times")
     def largest_shard_topic(self):
         self.replace_controller(6)

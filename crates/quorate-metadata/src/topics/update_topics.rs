@@ -116,8 +116,11 @@ impl Topics {
         }
 
         let index = id.index as u32;
+
+        // An unowned shard has no replicas, but has to be copied all the same.
+        let replication_factor = partition.replicas.len().max(1);
         let first = self
-            .extend_ordinals(slot, index + 1, partition.replicas.len())
+            .extend_ordinals(slot, index + 1, replication_factor)
             .ok_or(InvalidRecordKind::CapacityExceeded)?;
         self.replace_partition(first + index, slot, Some(partition));
         Ok(())

@@ -51,14 +51,16 @@ fn grow_before_a_neighbor(image: &MetadataImage, count: i32, replicas: &[i32]) -
         topic(&format!("n{neighbor}"), neighbor),
         partition(neighbor, neighbor_size, &[9], 9).into(),
     ];
-    let added = (start..count).map(|index| partition(1, index, replicas, 1).into());
+    let leader = replicas.first().copied().unwrap_or(-1);
+    let added = (start..count).map(|index| partition(1, index, replicas, leader).into());
     image_after(image, behind.into_iter().chain(added))
 }
 
 #[test]
 fn a_large_topic_grows_without_being_copied() {
     let wide = Vec::from_iter(1..=40);
-    for (replicas, count) in [(&[1, 2, 3][..], 12_000), (&wide, 900)] {
+    let unowned_shard = [];
+    for (replicas, count) in [(&[1, 2, 3][..], 12_000), (&wide, 900), (&unowned_shard, 33_000)] {
         let position = |image: &MetadataImage| {
             SelectionPosition::of(image.topics(), PartitionId::new(id(1), 0)).unwrap()
         };
