@@ -8,7 +8,7 @@ use std::task::Wake;
 
 use quorate_engine::ReplicatedState;
 use quorate_metadata::{MetadataImage, MetadataStateMachine, PartitionId};
-use quorate_protocol::extensions::{Extension, WorkerRegistration};
+use quorate_protocol::extensions::{Extension, SingleOwnerTopic, WorkerRegistration};
 use quorate_protocol::records::{
     BrokerRegistrationChangeRecord, ConfigRecord, FeatureLevelRecord, Listener, MetadataRecord,
     PartitionChangeRecord, PartitionRecord, RegisterBrokerRecord, RemoveTopicRecord, TopicRecord,
@@ -125,6 +125,13 @@ impl TestMetadataLog {
             name: name.to_owned(),
             ..Default::default()
         }))
+    }
+
+    pub(crate) fn add_single_owner_topic(&mut self, n: u8, name: &str) -> &mut TestMetadataLog {
+        let mut record =
+            TopicRecord { topic_id: topic_id(n).0, name: name.to_owned(), ..Default::default() };
+        SingleOwnerTopic::default().add_to(&mut record.unknown_tags);
+        self.push_record(MetadataRecord::Topic(record))
     }
 
     pub(crate) fn set_topic_config(

@@ -155,7 +155,7 @@ impl LocalShards {
         if was_registered != self.session_timeout().is_some() {
             self.update_all_shards();
         } else if was_registered && delta.has_changed(ImageSection::Topics) {
-            for change in delta.partitions() {
+            for change in delta.shards() {
                 if change.is_created() {
                     resized.insert(change.key.topic);
                 }

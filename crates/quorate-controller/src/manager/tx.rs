@@ -428,7 +428,7 @@ impl Tx<'_> {
 
     /// Like [`delete_topic`](Self::delete_topic), but if the topic is already being deleted, the
     /// controller abandons the shards that are quarantined or have failed five times. Their data
-    /// stays in your storage.
+    /// stays in your storage. With more than 10,000 failing shards, that may need several calls.
     ///
     /// # Errors
     /// As for `delete_topic`.

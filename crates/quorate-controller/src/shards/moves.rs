@@ -121,7 +121,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         proposal: &mut Proposal<'_, C>,
         topic: TopicId,
     ) -> Result<(), EarlyReturn> {
-        // A deleted shard loses its failure, so repeated calls also reach the later failures.
+        // The periodic task removes the failures of abandoned shards, so later calls reach the rest.
         let image = proposal.image().clone();
         let failures = image.shard_failures(topic).take(MAX_CHECKED_FAILURES);
         for (index, _) in failures.filter(|(_, failure)| is_persistent(failure)) {

@@ -49,7 +49,7 @@ struct Worker {
 impl Worker {
     fn new(calls_max: usize) -> Worker {
         let mut log = TestMetadataLog::new();
-        log.set_feature_level(Features::TABLES, 1).add_topic(1, "t");
+        log.set_feature_level(Features::TABLES, 1).add_single_owner_topic(1, "t");
         log.add_worker(ME.0, SESSION_MS);
         for index in 0..3 {
             log.add_partition(1, index, &[OTHER.0], &[OTHER.0]);
@@ -189,7 +189,7 @@ fn an_open_shard_follows_the_number_of_shards_and_the_deletion_of_its_topic() {
     let grant = worker.open(0);
     assert_eq!(grant.shard_count(), 3);
 
-    worker.log.add_topic(0, "other").add_partition(0, 0, &[OTHER.0], &[OTHER.0]);
+    worker.log.add_single_owner_topic(0, "other").add_partition(0, 0, &[OTHER.0], &[OTHER.0]);
     worker.publish();
     assert_eq!(grant.shard_count(), 3);
 

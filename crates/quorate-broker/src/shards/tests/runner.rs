@@ -106,7 +106,7 @@ fn a_lost_shard_does_not_hide_the_shard_of_a_new_topic_with_the_same_name() {
     worker.log.remove_topic(1);
     worker.publish();
     let closes = worker.start_calls();
-    worker.log.add_topic(2, "t").add_partition(2, 0, &[ME.0], &[ME.0]);
+    worker.log.add_single_owner_topic(2, "t").add_partition(2, 0, &[ME.0], &[ME.0]);
     worker.publish();
 
     for calls in [worker.start_calls(), closes] {
