@@ -226,12 +226,9 @@ impl Topics {
                 if self.slots.get(packed.topic_slot) != Some(topic.entry) {
                     return Some("slots");
                 }
-                let partition = self.unpack_partition(ordinal, packed);
-                rebuilt.update_partition(
-                    ordinal,
-                    None,
-                    partition.as_ref().map(IndexedFields::from),
-                );
+                if let Some(partition) = self.unpack_partition(ordinal, packed) {
+                    rebuilt.update_partition(ordinal, None, IndexedFields::from(&partition));
+                }
                 count += 1;
             }
             if topic.packed_partitions(0).count() != topic.partition_count() {

@@ -46,15 +46,14 @@ impl BrokerIndexes {
 }
 
 impl TopicIndexes {
-    /// Updates the indexes after a partition was added, changed or removed.
+    /// Updates the indexes after a partition was added or changed.
     pub(super) fn update_partition(
         &mut self,
         ordinal: u32,
         before: Option<IndexedFields>,
-        after: Option<IndexedFields>,
+        after: IndexedFields,
     ) {
         let before = before.unwrap_or_default();
-        let after = after.unwrap_or_default();
         for (broker, role) in &after.roles {
             self.change_role(*broker, ordinal, [before.role(*broker), *role]);
         }

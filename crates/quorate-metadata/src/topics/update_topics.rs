@@ -13,7 +13,7 @@ use crate::InvalidRecordKind;
 /// The limit for partition indexes. Kafka's controller creates at most 10,000 partitions at once.
 const MAX_PARTITIONS: i32 = 1 << 24;
 
-/// A topic with more replicas is large. Relocating this many takes about 10 ms.
+/// A topic with more replicas is large. Relocating this many takes a few milliseconds.
 const MAX_SMALL_TOPIC_REPLICAS: usize = 32_768;
 
 /// A large topic reserves this many ordinals. Unused ordinals cost no memory.
@@ -122,7 +122,7 @@ impl Topics {
         let first = self
             .extend_ordinals(slot, index + 1, replication_factor)
             .ok_or(InvalidRecordKind::CapacityExceeded)?;
-        self.replace_partition(first + index, slot, Some(partition));
+        self.replace_partition(first + index, slot, partition);
         Ok(())
     }
 
@@ -163,7 +163,7 @@ impl Topics {
         });
         let (ordinal, before) = found.ok_or(unknown)?;
         let after = change(&before)?;
-        self.replace_partition(ordinal, slot, Some(&after));
+        self.replace_partition(ordinal, slot, &after);
         Ok(())
     }
 
@@ -224,22 +224,26 @@ impl Topics {
 
     /// Moves a topic to the allocated range of `len` ordinals at `to`, and returns `to`.
     fn relocate(&mut self, slot: u32, to: u32, len: u32) -> Option<u32> {
-        let TopicEntry { first_ordinal: first, ordinal_count: old, .. } = *self.slots.get(slot)?;
+        let old = self.slots.get(slot)?.clone();
 
+        // A partition does not contain its ordinal, so it is copied without unpacking it.
         for from in self.ordinals_of(slot) {
-            let packed = self.packed_partitions.get(from);
-            let moved = packed.and_then(|packed| self.unpack_partition(from, packed));
-            self.replace_partition(from, slot, None);
+            let ordinal = to + (from - old.first_ordinal);
+            let packed = *self.packed_partitions.get(from)?;
+            let stored = self.out_of_line.get(&from).cloned();
+            let fields = stored.as_deref().map_or_else(|| packed.indexed_fields(), Into::into);
+            self.indexes.update_partition(ordinal, None, fields);
+            if let Some(partition) = stored {
+                self.out_of_line.insert(ordinal, partition);
+            }
 
-            let ordinal = to + (from - first);
-            debug_assert!(
-                self.packed_partitions.get(ordinal).is_none(),
-                "two partitions share the ordinal {ordinal}"
-            );
-            self.replace_partition(ordinal, slot, moved.as_ref());
+            let replaced = self.packed_partitions.set(ordinal, Some(packed));
+            debug_assert!(replaced.is_none(), "two partitions share the ordinal {ordinal}");
+            self.partition_count += 1;
         }
 
-        self.ordinals.half_of(first).free(first, old);
+        self.remove_partitions(&old);
+        self.ordinals.half_of(old.first_ordinal).free(old.first_ordinal, old.ordinal_count);
         let entry = self.slots.get_mut(slot)?;
         entry.first_ordinal = to;
         entry.ordinal_count = len;
@@ -251,25 +255,15 @@ impl Topics {
         topic.flat_map(|topic| topic.packed_partitions(0)).map(|(ordinal, _)| ordinal).collect()
     }
 
-    /// Adds, replaces or removes the partition at an ordinal. `slot` is the slot of the partition's
-    /// topic.
-    fn replace_partition(&mut self, ordinal: u32, slot: u32, after: Option<&Partition>) {
-        let packed = after
-            .and_then(|partition| PackedPartition::pack(partition, slot, &mut self.directories));
-        let fields = packed
-            .as_ref()
-            .map(PackedPartition::indexed_fields)
-            .or_else(|| after.map(IndexedFields::from));
-        let (packed, out_of_line) = match (packed, after) {
-            (Some(packed), _) => (Some(packed), None),
-            (None, Some(partition)) => {
-                (Some(PackedPartition::out_of_line(partition, slot)), Some(partition))
-            }
-            (None, None) => (None, None),
-        };
+    /// Adds or replaces the partition at an ordinal. `slot` is the slot of the partition's topic.
+    fn replace_partition(&mut self, ordinal: u32, slot: u32, after: &Partition) {
+        let (packed, fields, out_of_line) =
+            match PackedPartition::pack(after, slot, &mut self.directories) {
+                Some(packed) => (packed, packed.indexed_fields(), None),
+                None => (PackedPartition::out_of_line(after, slot), after.into(), Some(after)),
+            };
 
-        let is_there = packed.is_some();
-        let before = self.packed_partitions.set(ordinal, packed);
+        let before = self.packed_partitions.set(ordinal, Some(packed));
         let was_out_of_line = before.as_ref().is_some_and(PackedPartition::is_out_of_line);
         let out_of_line_before = match out_of_line {
             Some(partition) => self.out_of_line.insert(ordinal, Arc::new(partition.clone())),
@@ -289,13 +283,11 @@ impl Topics {
         };
         self.indexes.update_partition(ordinal, fields_before, fields);
 
-        let more = usize::from(is_there);
-        let fewer = usize::from(before.is_some());
-        self.partition_count = self.partition_count + more - fewer;
-        if more != fewer
+        if before.is_none()
             && let Some(entry) = self.slots.get_mut(slot)
         {
-            entry.partition_count = entry.partition_count + more as u32 - fewer as u32;
+            self.partition_count += 1;
+            entry.partition_count += 1;
             debug_assert!(
                 entry.partition_count <= entry.ordinal_count,
                 "a topic has more partitions than ordinals"
