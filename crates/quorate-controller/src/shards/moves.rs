@@ -18,7 +18,7 @@ use crate::partitions::active_brokers::ActiveBrokers;
 use crate::partitions::for_each_selected;
 use crate::partitions::placement_rules::check_rules_of_move;
 
-/// How many failures a further deletion of a topic reads. Reading a million takes a third of a second.
+/// How many failures a further deletion of a topic reads. Reading a million takes 0.3 s.
 const MAX_CHECKED_FAILURES: usize = 100_000;
 
 impl<C: ControllerContext> ShardControlManager<'_, C> {
@@ -121,7 +121,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         proposal: &mut Proposal<'_, C>,
         topic: TopicId,
     ) -> Result<(), EarlyReturn> {
-        // The periodic task removes the failures of abandoned shards, so later calls reach the rest.
+        // The periodic task removes the failures of abandoned shards, so later calls get further.
         let image = proposal.image().clone();
         let failures = image.shard_failures(topic).take(MAX_CHECKED_FAILURES);
         for (index, _) in failures.filter(|(_, failure)| is_persistent(failure)) {

@@ -133,8 +133,8 @@ fn time_without_lease(image: &MetadataImage, worker: NodeId) -> Option<Duration>
 /// The shards and the deletions that take too long, as one controller has timed them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OverdueShards {
-    /// How long each shard has been in that state, sorted by shard. The event loop makes these lists
-    /// for each reading of the metrics, and a map of a million shards would take too long to build.
+    /// How long each shard has been in that state, sorted by shard. The event loop makes these
+    /// lists for each reading of the metrics, and a map of a million shards would take too long.
     unserved: Vec<(PartitionId, Duration)>,
     preparing: Vec<(PartitionId, Duration)>,
     deletions: BTreeSet<TopicId>,

@@ -5,8 +5,8 @@
 //! - A partition is a [`PackedPartition`] of 44 bytes in an immutable [`RadixTree`]. Its index is
 //!   its ordinal. A topic has a contiguous range of ordinals, and is relocated if the range cannot
 //!   grow. Partitions that do not fit into this form are stored out of line.
-//! - A relocation copies the whole topic, which would stall a node if the topic is large. So a topic
-//!   that becomes large is relocated once, to a range with room for a million partitions.
+//! - A relocation copies the whole topic, which would stall a node if the topic is large. So a
+//!   topic that becomes large is relocated once, to a range with room for a million partitions.
 //! - A topic has a slot, a small number that its partitions refer to.
 //! - [`TopicIndexes`] contains the indexes.
 //!

@@ -56,8 +56,8 @@ impl Topics {
             .filter_map(|change| self.topic_in_slot(*change.after?))
     }
 
-    /// The partitions that were added, changed or removed in `after`. With `only_shards`, replicated
-    /// partitions are skipped without unpacking them.
+    /// The partitions that were added, changed or removed in `after`. With `only_shards`,
+    /// replicated partitions are skipped without unpacking them.
     pub(crate) fn partition_changes<'a>(
         &'a self,
         after: &'a Topics,
