@@ -112,6 +112,7 @@ impl PackedPartition {
             partition_epoch: partition.partition_epoch.0,
             topic_slot: topic,
             isr: ReplicaPositions(0),
+            // Only a flag, so that `clear_elr` need not change the stored partition.
             elr: ReplicaPositions(partition.has_elr().into()),
             last_known_elr: ReplicaPositions(0),
             leader: ReplicaPosition(0),

@@ -87,10 +87,8 @@ impl Topics {
             .packed_partitions
             .iter_from(range.start)
             .take_while(|(ordinal, _)| *ordinal < range.end);
-        let fields = partitions.map(|(ordinal, packed)| match out_of_line.get(&ordinal) {
-            Some(partition) => IndexedFields::from(&**partition),
-            None => packed.indexed_fields(),
-        });
+        let fields =
+            partitions.map(|(ordinal, packed)| stored_fields(packed, out_of_line.get(&ordinal)));
         self.indexes.remove_range(&range, fields);
         self.packed_partitions.remove_range(range.clone());
         let kept_whole: Vec<u32> = self.out_of_line.range(range).map(|(at, _)| *at).collect();
@@ -144,14 +142,14 @@ impl Topics {
             self.indexes.update_leader_and_isr(ordinal, &before, &after);
             return Ok(());
         }
-        self.update_partition(id, |partition| partition.merged(record))
+        self.change_unpacked(id, record)
     }
 
-    /// Changes a partition that exists.
-    fn update_partition(
+    /// Applies any change of a partition, by unpacking the partition and packing the result.
+    fn change_unpacked(
         &mut self,
         id: PartitionId,
-        change: impl FnOnce(&Partition) -> Result<Partition, InvalidRecordKind>,
+        record: &PartitionChangeRecord,
     ) -> Result<(), InvalidRecordKind> {
         let unknown = InvalidRecordKind::UnknownPartition(id);
         let Some((slot, entry)) = self.use_topic(id.topic) else {
@@ -162,7 +160,7 @@ impl Topics {
             Some((ordinal, self.unpack_partition(ordinal, packed)?))
         });
         let (ordinal, before) = found.ok_or(unknown)?;
-        let after = change(&before)?;
+        let after = before.merged(record)?;
         self.replace_partition(ordinal, slot, &after);
         Ok(())
     }
@@ -231,7 +229,7 @@ impl Topics {
             let ordinal = to + (from - old.first_ordinal);
             let packed = *self.packed_partitions.get(from)?;
             let stored = self.out_of_line.get(&from).cloned();
-            let fields = stored.as_deref().map_or_else(|| packed.indexed_fields(), Into::into);
+            let fields = stored_fields(&packed, stored.as_ref());
             self.indexes.update_partition(ordinal, None, fields);
             if let Some(partition) = stored {
                 self.out_of_line.insert(ordinal, partition);
@@ -277,10 +275,8 @@ impl Topics {
             "a partition is either packed or stored out of line"
         );
 
-        let fields_before = match &out_of_line_before {
-            Some(partition) => Some(IndexedFields::from(&**partition)),
-            None => before.as_ref().map(PackedPartition::indexed_fields),
-        };
+        let fields_before =
+            before.map(|packed| stored_fields(&packed, out_of_line_before.as_ref()));
         self.indexes.update_partition(ordinal, fields_before, fields);
 
         if before.is_none()
@@ -293,6 +289,14 @@ impl Topics {
                 "a topic has more partitions than ordinals"
             );
         }
+    }
+}
+
+/// The indexed fields of a partition, from the form in which it is stored.
+fn stored_fields(packed: &PackedPartition, out_of_line: Option<&Arc<Partition>>) -> IndexedFields {
+    match out_of_line {
+        Some(partition) => IndexedFields::from(&**partition),
+        None => packed.indexed_fields(),
     }
 }
 
@@ -347,7 +351,7 @@ mod tests {
             }
             let mut whole = fast.clone();
             for record in std::iter::once(&first).chain(&changes) {
-                let expected = whole.update_partition(id, |partition| partition.merged(record));
+                let expected = whole.change_unpacked(id, record);
                 prop_assert_eq!(fast.change_partition(record), expected);
                 prop_assert_eq!(fast.partition(id), whole.partition(id));
                 prop_assert_eq!(fast.find_index_error(), None);

@@ -286,6 +286,7 @@ fn invalid_records_are_rejected_with_a_reason_and_change_nothing() {
         }
         .into(),
     ]);
+
     let registration = |fenced, in_controlled_shutdown| BrokerRegistrationChangeRecord {
         broker_id: 1,
         broker_epoch: 5,
@@ -331,6 +332,7 @@ fn invalid_records_are_rejected_with_a_reason_and_change_nothing() {
             "there is no topic \"b\"",
         ),
     ];
+
     for (record, expected) in cases {
         let mut image = base.clone();
         let reason = apply(&mut image, record.clone()).unwrap_err().to_string();
