@@ -121,6 +121,11 @@ def in_chunks(items, size):
     return [items[start : start + size] for start in range(0, len(items), size)]
 
 
+def growth(name, count):
+    """A CreatePartitions request that takes one topic to `count` partitions."""
+    return {"topics": [{"name": name, "count": count, "assignments": None}], "timeoutMs": 120_000}
+
+
 class TenantLimitsSuite:
     """No request of a user without rights on the cluster makes a round long, or a node much larger than its metadata."""
 
@@ -603,7 +608,7 @@ class TenantLimitsSuite:
         self.grow_topic("unowned", 990_000, 1, {"quorate.single.owner": "true"})
 
         self.start_workers([FIRST_WORKER])
-        body = {"topics": [{"name": "t-unowned-0", "count": 990_001, "assignments": None}], "timeoutMs": 120_000}
+        body = growth("t-unowned-0", 990_001)
         self.succeed("CreatePartitions", [body | {"validateOnly": True}] * REPEATS)
         return self.conclude("the largest topic without owners")
 
@@ -625,9 +630,6 @@ class TenantLimitsSuite:
         return f"{result}; {self.compare_with_restart()}"
 
     def grow_topic(self, kind, partitions, factor, configs=None):
-        def growth(name, count):
-            return {"topics": [{"name": name, "count": count, "assignments": None}], "timeoutMs": 120_000}
-
         increment = min(9900, 100_000 // factor)
         self.create_topics(kind, 1, 1, increment, factor, configs)
 
