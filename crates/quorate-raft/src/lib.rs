@@ -209,7 +209,7 @@ pub use raft::Raft;
 pub use role::Role;
 pub use storage::{
     CommittedData, MemoryRaftStorage, RaftPayload, RaftStorage, RaftStorageError, StorageIdentity,
-    StoredRaft, SurvivingLog, Survivors, SurvivorsError,
+    StoredRaft, SurvivingLog, Survivors, SurvivorsError, migrate_storage,
 };
 
 /// Runs the code in the README and the documentation as doctests.

@@ -24,13 +24,7 @@ pub(super) fn verify<'a>(
     part: &'static str,
     bytes: &'a [u8],
 ) -> Result<&'a [u8], RaftStorageError> {
-    let Some((mut content, _)) = bytes
-        .split_last_chunk()
-        .filter(|(content, stored)| checksum(content) == u64::from_be_bytes(**stored))
-    else {
-        return Err(RaftStorageError::Damaged { part });
-    };
-
+    let mut content = verified_content(bytes).ok_or(RaftStorageError::Damaged { part })?;
     match take_number(&mut content) {
         Some(FORMAT_VERSION) => Ok(content),
         Some(version) if version > FORMAT_VERSION => {
@@ -38,6 +32,27 @@ pub(super) fn verify<'a>(
         }
         _ => Err(RaftStorageError::Damaged { part }),
     }
+}
+
+/// Whether the bytes never had a version. If damage has hit only the version, the checksum still
+/// shows that, and a crash leaves a prefix or zeros.
+pub(super) fn is_unversioned(bytes: &[u8]) -> bool {
+    let mut repaired = header();
+    if repaired.starts_with(bytes)
+        || bytes.starts_with(&repaired)
+        || bytes.iter().all(|byte| *byte == 0)
+    {
+        return false;
+    }
+
+    repaired.extend(bytes.iter().skip(repaired.len()));
+    verified_content(bytes).is_none() && verified_content(&repaired).is_none()
+}
+
+/// The bytes before the checksum, if it matches.
+fn verified_content(bytes: &[u8]) -> Option<&[u8]> {
+    let (content, stored) = bytes.split_last_chunk()?;
+    (checksum(content) == u64::from_be_bytes(*stored)).then_some(content)
 }
 
 /// FNV-1a, because this crate has no dependency with a CRC.

@@ -9,8 +9,8 @@ use quorate_types::{DirectoryId, Epoch, NodeId, ReplicaKey, Rng, Voter};
 
 use super::RaftStorageError;
 use super::encoding::{
-    header, put_checksum, put_directory, put_number, put_string, take_directory, take_number,
-    take_string, verify,
+    header, is_unversioned, put_checksum, put_directory, put_number, put_string, take_directory,
+    take_number, take_string, verify,
 };
 use crate::{Config, ElectionState};
 
@@ -75,6 +75,10 @@ impl StorageIdentity {
 
     /// Decodes the result of [`encode_with`](Self::encode_with).
     pub(super) fn decode(bytes: &[u8]) -> Result<(Self, ElectionState), RaftStorageError> {
+        if is_unversioned(bytes) {
+            return Err(RaftStorageError::OlderFormat);
+        }
+
         let rest = &mut verify(ELECTION_STATE, bytes)?;
         let decoded = take_identity(rest).zip(take_election(rest));
         decoded.ok_or(RaftStorageError::Damaged { part: ELECTION_STATE })

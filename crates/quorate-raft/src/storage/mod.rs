@@ -3,6 +3,7 @@
 mod encoding;
 mod identity;
 mod memory;
+mod migration;
 mod snapshot;
 mod stored_raft;
 mod survivors;
@@ -13,6 +14,7 @@ use quorate_types::{NodeId, Offset, ReplicaKey};
 
 pub use self::identity::StorageIdentity;
 pub use self::memory::MemoryRaftStorage;
+pub use self::migration::migrate_storage;
 pub use self::stored_raft::{CommittedData, StoredRaft};
 pub use self::survivors::{SurvivingLog, Survivors, SurvivorsError};
 use crate::{FatalError, PersistentStateError, RaftBatch};
@@ -149,6 +151,21 @@ pub enum RaftStorageError {
         /// The version of its format.
         version: i64,
     },
+    /// The election state has no format version, so it lacks the [`StorageIdentity`] too.
+    #[error(
+        "the stored election state has no format version. If your program has encoded it itself, \
+         as before quorate-raft 0.1.0, call migrate_storage once, which keeps the vote and all \
+         records. Otherwise the election state is damaged. {REPLACEMENT_RULES}"
+    )]
+    OlderFormat,
+    /// The storage has records but no voters, because its cluster had static voters.
+    #[error(
+        "the storage belongs to a cluster with static voters, which it does not contain. To keep \
+         all records, stop the nodes, pass all their storages to Survivors::read and \
+         StoredRaft::recover (for a controller, recover_cluster), and let the other nodes join the \
+         new cluster"
+    )]
+    StaticVoters,
     /// The snapshot that has arrived is not the one that the leader has offered.
     #[error("the leader's snapshot was damaged on its way; this node's log is unchanged")]
     DamagedTransfer,

@@ -46,6 +46,11 @@ impl Snapshot {
         Snapshot { id, version, voters, bytes, data_start }
     }
 
+    /// The first snapshot of a node that learns everything from the leader.
+    pub fn without_voters() -> Snapshot {
+        Snapshot::new(OffsetAndEpoch::default(), KRaftVersion::STATIC, &VoterSet::default(), &[])
+    }
+
     pub fn decode(bytes: Vec<u8>) -> Result<Snapshot, RaftStorageError> {
         let rest = &mut verify(SNAPSHOT, &bytes)?;
         let (id, version, voters) =

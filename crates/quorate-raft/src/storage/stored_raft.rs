@@ -147,9 +147,7 @@ impl<S: RaftStorage> StoredRaft<S> {
         rng: &mut Rng,
     ) -> Result<StorageIdentity, RaftStorageError> {
         let identity = StorageIdentity::draw(cluster_id.to_owned(), node_id, rng);
-        let start = OffsetAndEpoch::default();
-        let snapshot = Snapshot::new(start, KRaftVersion::STATIC, &VoterSet::default(), &[]);
-        format(storage, &identity, &snapshot)?;
+        format(storage, &identity, &Snapshot::without_voters())?;
         Ok(identity)
     }
 
@@ -206,6 +204,7 @@ impl<S: RaftStorage> StoredRaft<S> {
     /// If the storage is not formatted, or was formatted for another cluster, node id or directory
     /// id. Also if it fails, is damaged, or was written by a newer version of this crate, and if
     /// the node is a voter or asks to become one, but [cannot vote](RaftStorageError::CannotVote).
+    /// For a storage from before version 0.1.0, the error names the migration.
     pub fn open(
         mut storage: S,
         cluster_id: &str,
@@ -231,6 +230,12 @@ impl<S: RaftStorage> StoredRaft<S> {
         let log_start = log.start;
         let state = PersistentState { election: Some(election), log, static_voters: None };
         let raft = Raft::new(config, state, rng, now).map_err(start_error)?;
+
+        // A joining node receives the voters with its first records. Without them, the voters of a
+        // static cluster would all wait for a leader for ever.
+        if raft.config.is_controller && raft.voters().is_empty() && raft.log_end() > Offset::ZERO {
+            return Err(RaftStorageError::StaticVoters);
+        }
         if raft.is_voter() || (raft.config.is_controller && raft.config.auto_join) {
             check_can_vote(&raft.config)?;
         }

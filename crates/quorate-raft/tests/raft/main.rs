@@ -20,6 +20,7 @@ mod lease;
 mod malformed_messages;
 mod membership;
 mod node;
+mod older_storages;
 mod paced_observers;
 mod reads;
 mod responses;
