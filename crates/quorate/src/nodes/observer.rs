@@ -20,7 +20,7 @@ use quorate_node::quorum::QuorumConfig;
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_node::startup::initial_raft_state;
 use quorate_protocol::messages::{
-    ApiKey, DescribeClusterRequest, DescribeClusterResponse, DescribeQuorumRequest,
+    ApiKey, DescribeClusterRequest, DescribeClusterResponse, DescribeQuorumRequest, FetchRequest,
 };
 use quorate_raft::Config;
 use quorate_runtime::{
@@ -31,7 +31,7 @@ use quorate_runtime::{
 use quorate_sasl::Nonces;
 use quorate_storage::vfs::{MemVfs, OsVfs};
 use quorate_storage::{LogConfig, MetadataLog, RecoveredState, Retention};
-use quorate_types::{ErrorCode, NodeId, Offset, ReplicaKey};
+use quorate_types::{Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch, ReplicaKey};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
@@ -136,9 +136,9 @@ impl ObserverSpec {
     /// waits without a time limit, and logs why. Dropping the future cancels the start.
     ///
     /// # Errors
-    /// If a controller rejects this client, an address belongs to a broker, or the directory cannot
-    /// be used. Also if the addresses belong to different clusters and no id selects a cluster, or
-    /// if all addresses belong to the wrong cluster.
+    /// If a controller rejects this client or denies it the metadata, an address belongs to a
+    /// broker, or the directory cannot be used. Also if the addresses belong to different clusters
+    /// and no id selects a cluster, or if all addresses belong to the wrong cluster.
     pub async fn start(self) -> Result<RunningObserver, ObserverError> {
         self.start_boxed().await
     }
@@ -156,7 +156,9 @@ impl ObserverSpec {
             };
             let expected = stored.or(self.cluster_id.clone());
 
-            let cluster_id = self.wait_for_cluster_id("observer", expected.as_deref()).await?;
+            let check = |server| self.check_may_observe(server);
+            let cluster_id =
+                self.wait_for_cluster_id("observer", expected.as_deref(), check).await?;
             let tokio = Handle::current();
             let started = run_blocking(move || self.start_node(cluster_id, &tokio)).await;
             started.map_err(StartError::from)?
@@ -222,12 +224,14 @@ impl ObserverSpec {
         Ok(RunningObserver { cluster_id, updates, committed, metrics, progress, node: Some(node) })
     }
 
-    /// Asks without a time limit while the controllers are down or starting. The warnings name the
-    /// `waiter`. Controllers of another cluster than the `expected` one are ignored.
-    pub(super) async fn wait_for_cluster_id(
+    /// Waits without a time limit until a server passes `check`, which returns the cluster's id.
+    /// The warnings name the `waiter`. Controllers of another cluster than the `expected` one are
+    /// ignored.
+    pub(super) async fn wait_for_cluster_id<F: Future<Output = Result<String, ObserverError>>>(
         &self,
         waiter: &str,
         expected: Option<&str>,
+        check: impl Fn(Arc<Connection>) -> F,
     ) -> Result<String, ObserverError> {
         let mut attempts: u32 = 0;
         let is_temporary = |result: &Result<String, ObserverError>| {
@@ -249,7 +253,7 @@ impl ObserverSpec {
         };
 
         let retries = RetryPolicy::new(Duration::MAX, RETRY_INTERVAL);
-        retries.run(|| self.discover_cluster_id(expected), is_temporary).await
+        retries.run(|| self.discover_cluster_id(expected, &check), is_temporary).await
     }
 
     /// A client of the controllers. An address such as one with port 0 is skipped, unless there is
@@ -263,14 +267,18 @@ impl ObserverSpec {
     }
 
     /// Tries each server once. Returns the cluster's id.
-    async fn discover_cluster_id(&self, expected: Option<&str>) -> Result<String, ObserverError> {
+    async fn discover_cluster_id<F: Future<Output = Result<String, ObserverError>>>(
+        &self,
+        expected: Option<&str>,
+        check: impl Fn(Arc<Connection>) -> F,
+    ) -> Result<String, ObserverError> {
         let mut config = self.client_security.connection_config();
         config.connect_timeout = REQUEST_TIMEOUT;
         config.request_timeout = REQUEST_TIMEOUT;
         config.cluster_id = expected.map(str::to_owned);
 
         let client = self.client(config)?;
-        let errors = match client.find_server(|server| self.check_bootstrap_server(server)).await {
+        let errors = match client.find_server(check).await {
             Ok(cluster_id) => return Ok(cluster_id),
             Err(errors) => errors,
         };
@@ -287,7 +295,21 @@ impl ObserverSpec {
         Err(error.unwrap_or_else(|| StartError::Io(io::ErrorKind::AddrNotAvailable.into()).into()))
     }
 
-    async fn check_bootstrap_server(
+    /// The node would retry a denied fetch for ever, so the start finds out whether it may fetch.
+    async fn check_may_observe(&self, server: Arc<Connection>) -> Result<String, ObserverError> {
+        let cluster_id = self.check_bootstrap_server(server.clone()).await?;
+
+        // Epoch 0 never has a leader, so the response comes at once and has no records.
+        let request = FetchRequest::anonymous(&cluster_id, Epoch(0), OffsetAndEpoch::default());
+        let address = server.server().clone();
+        match server.send(&request).await?.error_code {
+            ErrorCode::ClusterAuthorizationFailed => Err(ObserverError::Denied { address }),
+            error if is_starting(error) => Err(ObserverError::ClusterId { address, error }),
+            _ => Ok(cluster_id),
+        }
+    }
+
+    pub(super) async fn check_bootstrap_server(
         &self,
         server: Arc<Connection>,
     ) -> Result<String, ObserverError> {
@@ -408,6 +430,15 @@ pub enum ObserverError {
         /// The error that the controller has returned.
         error: ErrorCode,
     },
+    /// The client lacks the permission to read the metadata.
+    #[error(
+        "{address} does not let this client read the metadata; allow it Read on the topic \
+         quorate:observer. Kafka's controllers require ClusterAction on the cluster"
+    )]
+    Denied {
+        /// The controller.
+        address: Address,
+    },
     /// The directory, a thread or a socket cannot be used.
     #[error(transparent)]
     Start(#[from] StartError),
@@ -424,14 +455,15 @@ impl ObserverError {
             ObserverError::Client(
                 ClientError::Disconnected { .. } | ClientError::TimedOut { .. },
             ) => true,
-            // A controller with an authorizer responds with the second until it has loaded the
-            // ACLs.
-            ObserverError::ClusterId { error, .. } => {
-                matches!(error, ErrorCode::NotController | ErrorCode::UnknownServerError)
-            }
+            ObserverError::ClusterId { error, .. } => is_starting(*error),
             _ => false,
         }
     }
+}
+
+/// A controller with an authorizer responds with the second error until it has loaded the ACLs.
+fn is_starting(error: ErrorCode) -> bool {
+    matches!(error, ErrorCode::NotController | ErrorCode::UnknownServerError)
 }
 
 fn controller_hint(controllers: &[Address]) -> String {

@@ -6,19 +6,23 @@ use std::time::Duration;
 
 use quorate::admin::{AdminClient, AdminError};
 use quorate::client::Client;
+use quorate::controller::Plugins;
+use quorate::metadata::authorizer::{Action, AuthorizationResult, Authorizer};
 use quorate::metadata::balancing::BrokerMark;
 use quorate::metadata::shards::ShardPhase;
-use quorate::metadata::{MetadataImage, PartitionId};
+use quorate::metadata::{AclOperation, MetadataImage, PartitionId};
 use quorate::protocol::messages::DeleteTopicsRequest;
 use quorate::protocol::messages::delete_topics::DeleteTopicState;
 use quorate::shards::{
     CloseReason, Grant, RunningWorker, ShardError, ShardInfo, ShardOwner, WorkerSpec,
 };
 use quorate::types::ErrorCode;
-use quorate::{ControllerSpec, NodeId, RunningController};
+use quorate::{ControllerSpec, NodeId, ObserverSpec, RunningController};
 use tempfile::TempDir;
 use tokio::sync::{Notify, RwLock};
 use tokio::time::{sleep, timeout};
+
+use crate::common::StandaloneController;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -243,4 +247,43 @@ async fn a_retry_ends_a_quarantine_and_dead_workers_are_unregistered() {
         panic!("the worker is unregistered twice");
     };
     assert_eq!(error.code, ErrorCode::BrokerIdNotRegistered);
+}
+
+/// Allows everybody these operations, and no others.
+struct AllowOnly(&'static [AclOperation]);
+
+impl Authorizer for AllowOnly {
+    fn authorize(&self, action: &Action<'_>, _: &MetadataImage) -> AuthorizationResult {
+        if self.0.contains(&action.operation) {
+            AuthorizationResult::Allowed
+        } else {
+            AuthorizationResult::Denied
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_that_may_not_read_the_metadata_names_the_permission() {
+    // Alter allows the question for the cluster's id, but no fetch.
+    for allowed in [&[AclOperation::ALTER_CONFIGS], &[AclOperation::ALTER]] {
+        let controller = StandaloneController::start(|mut spec| {
+            spec.config.authorizer = Some(Default::default());
+            spec.config.plugins = Plugins::default().with_authorizer(AllowOnly(allowed));
+            spec
+        })
+        .await;
+        let cluster_id = controller.node.cluster_id().unwrap();
+        let admin = AdminClient::new(&controller.address).unwrap();
+        let observer = ObserverSpec::new(&controller.address).unwrap();
+
+        let errors = [
+            admin.demote(NodeId(4)).await.unwrap_err().to_string(),
+            admin.update_labels(NodeId(4), &[], &[]).await.unwrap_err().to_string(),
+            admin.retry_all_quarantined_shards().await.unwrap_err().to_string(),
+            observer.with_cluster_id(cluster_id).start().await.err().unwrap().to_string(),
+        ];
+        for error in errors {
+            assert!(error.contains("Read on the topic quorate:observer"), "{error}");
+        }
+    }
 }

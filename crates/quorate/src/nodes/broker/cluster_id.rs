@@ -59,7 +59,9 @@ impl BrokerSpec {
         let configured = Some(self.cluster_id.clone()).filter(|id| !id.is_empty());
 
         async move {
-            let reported = observer.wait_for_cluster_id(&waiter, configured.as_deref()).await;
+            let check = |server| observer.check_bootstrap_server(server);
+            let reported =
+                observer.wait_for_cluster_id(&waiter, configured.as_deref(), check).await;
             choose_cluster_id(node, configured, reported)
         }
     }
