@@ -124,7 +124,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The most topics, partitions and ISR members in one request. A controller closes the connection
-/// of a broker without CLUSTER_ACTION whose request is much larger.
+/// of a broker without CLUSTER_ACTION whose request has more.
 const MAX_REQUEST_ENTRIES: usize = 100_000;
 
 /// Sends a broker's ISR changes. See the [module](self).

@@ -47,11 +47,6 @@ const MAX_HEARTBEAT_BYTES: usize = {
     MAX_NODE_REQUEST_BYTES + if of_worker > of_data_node { of_worker } else { of_data_node }
 };
 
-/// The entries in a data node's request about partitions, each of at most 20 bytes. The library
-/// sends a quarter of that at most, but earlier releases did not split their ISR changes.
-const MAX_DATA_NODE_ENTRIES: usize = 4 * MAX_ENTRIES;
-const BYTES_PER_ENTRY: usize = 20;
-
 /// The most that a request may have.
 pub(super) struct RequestLimits {
     pub(super) bytes: usize,
@@ -126,17 +121,13 @@ impl RequestLimits {
             | ApiKey::IncrementalAlterConfigs
             | ApiKey::AlterPartitionReassignments => RequestLimits { bytes: 10 << 20, ..usual },
 
-            // Kafka's brokers send the changes of any number of partitions at once. A worker has no
-            // replicas, and needs neither request.
+            // Kafka's brokers send the changes of any number of partitions at once. The library
+            // splits them, into requests that fit the usual limits.
             ApiKey::AlterPartition | ApiKey::AssignReplicasToDirs => {
                 if is_broker() {
                     return RequestLimits { bytes: usize::MAX, entries: usize::MAX };
                 }
-                if !permissions.authorizer.allows_any_broker() {
-                    return usual;
-                }
-                let entries = MAX_DATA_NODE_ENTRIES;
-                RequestLimits { bytes: entries * BYTES_PER_ENTRY, entries }
+                usual
             }
 
             // Each kind of report is one entry.

@@ -9,13 +9,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_types::Offset;
+use quorate_types::{DiskSpace, Offset};
 
 use super::shared_log::Segment;
 use super::{LogReader, MetadataLog};
 use crate::error::{IoContext, StorageError};
 use crate::file_names;
-use crate::vfs::{DiskSpace, OpenMode, Vfs, VfsFile, read_chunk};
+use crate::vfs::{OpenMode, Vfs, VfsFile, read_chunk};
 
 /// The largest `meta.properties`, `quorum-state` or `.lock` that is compared.
 const MAX_SMALL_FILE_BYTES: u64 = 1024 * 1024;

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
-use quorate_types::Rng;
+use quorate_types::{DiskSpace, Rng};
 
 use super::simulated_disk::{FileId, SimulatedDisk};
-use super::{DirEntry, DiskSpace, LockGuard, OpenMode, Vfs, VfsFile};
+use super::{DirEntry, LockGuard, OpenMode, Vfs, VfsFile};
 
 /// The size that a disk reports while its space is limited.
 const TOTAL_BYTES: u64 = 1 << 30;

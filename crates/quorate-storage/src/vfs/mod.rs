@@ -18,11 +18,11 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use quorate_types::DiskSpace;
 
 #[cfg(feature = "write")]
 pub use mem::{Crash, MemVfs};
 pub use os::OsVfs;
-pub use quorate_types::DiskSpace;
 
 /// How to open a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

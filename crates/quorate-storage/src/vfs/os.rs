@@ -90,7 +90,7 @@ impl Vfs for OsVfs {
 
     #[cfg(all(target_os = "linux", feature = "write"))]
     #[allow(clippy::useless_conversion, reason = "the types depend on the platform")]
-    fn space(&self, dir: &Path) -> io::Result<Option<super::DiskSpace>> {
+    fn space(&self, dir: &Path) -> io::Result<Option<quorate_types::DiskSpace>> {
         nix::unistd::eaccess(dir, nix::unistd::AccessFlags::W_OK)?;
         let Ok(stats) = nix::sys::statvfs::statvfs(dir) else {
             return Ok(None);
@@ -99,7 +99,7 @@ impl Vfs for OsVfs {
         // Free blocks are of no use without a free inode. Some file systems count neither.
         let has_inodes = stats.files() == 0 || stats.files_available() > 0;
         let bytes = |blocks| u64::from(blocks).saturating_mul(u64::from(stats.fragment_size()));
-        let space = super::DiskSpace {
+        let space = quorate_types::DiskSpace {
             available_bytes: if has_inodes { bytes(stats.blocks_available()) } else { 0 },
             total_bytes: bytes(stats.blocks()),
         };
