@@ -6,6 +6,10 @@
 //! Small changes can add up to a value of any size, and so to a record of a snapshot that no batch
 //! can hold. Such a record is split into fragments, which are records of their own. The log has
 //! none.
+//!
+//! This is version 1 of the format, which stores no version, so that every release can read it. A
+//! later format must announce itself with a record of the kind `FORMAT_VERSION`: in the log before
+//! its first record, and at the start of each snapshot and backup. This version stops there.
 
 use std::ops::Range;
 use std::{fmt, mem};
@@ -118,6 +122,8 @@ const COMPLETED_WITHOUT_EFFECT: u8 = 10;
 const COMPLETED_WITHOUT_RESPONSE: u8 = 11;
 const FRAGMENT: u8 = 20;
 const LAST_FRAGMENT: u8 = 21;
+/// Followed by the version as a big-endian `u16`.
+const FORMAT_VERSION: u8 = 30;
 
 fn write_log_record(record: &LogRecord, sink: &mut impl Sink) {
     match record {
@@ -155,6 +161,12 @@ fn read_log_record(mut value: Bytes) -> Result<LogRecord, EncodingError> {
                 },
             })
         }
+        FORMAT_VERSION => Err(format!(
+            "it begins version {} of the format, and only version 1 is supported; use the newer \
+             release of quorate-service that has written it",
+            value.try_get_u16()?
+        )
+        .into()),
         kind => Err(format!("unknown kind {kind}").into()),
     }
 }
@@ -356,5 +368,28 @@ impl SnapshotContent for SnapshotEncoder {
             batch
         };
         batch.map(Some).map_err(CodecError::new)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The files in `tests/formats` lack these kinds, which need very large responses.
+    #[test]
+    fn completions_without_a_response_keep_their_released_bytes() {
+        for (kind, completion) in [(10, Completion::NoEffect), (11, Completion::ResponseDropped)] {
+            let released = [&[kind][..], &7_u128.to_be_bytes(), &9_i64.to_be_bytes()].concat();
+
+            let record = read_log_record(released.clone().into()).unwrap();
+            let LogRecord::Completed { request, at_ms, completion: read } = &record else {
+                panic!("{record:?}");
+            };
+            assert_eq!((request.0, *at_ms, read), (7, 9, &completion));
+
+            let mut written = Writer::with_capacity(0);
+            write_log_record(&record, &mut written);
+            assert_eq!(written.as_slice(), released);
+        }
     }
 }

@@ -15,6 +15,7 @@ mod kill;
 mod lock_service;
 #[cfg(feature = "simulator")]
 mod managers;
+mod released_formats;
 mod request_steps;
 #[cfg(feature = "simulator")]
 mod rolling_upgrade;

@@ -1,12 +1,7 @@
 //! This version opens the directory and the backup of every earlier one, which are in
 //! `tests/formats`.
 //!
-//! Those files never change. Before a release that changes the format, add the files of that
-//! release:
-//!
-//! ```sh
-//! cargo test --workspace --test cli write_the_files_of_this_version -- --ignored
-//! ```
+//! Those files never change. `docs/releasing.md` says how to add the files of a release.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -219,7 +214,7 @@ fn write_the_files_of_this_version() {
     let target = formats().join(version);
     assert!(
         !target.exists(),
-        "{} exists; remove it only if it was never released",
+        "{} exists, and the files of a version never change",
         target.display()
     );
 

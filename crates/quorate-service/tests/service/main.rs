@@ -10,6 +10,7 @@ mod conformance;
 mod faulty_services;
 mod frozen_nodes;
 mod large_values;
+mod released_formats;
 mod simulated_ticks;
 mod simulation;
 mod tls;
