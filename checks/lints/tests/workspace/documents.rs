@@ -302,7 +302,8 @@ fn types_and_functions_in_pages_exist() {
     let sources = Source::all();
     let mut problems = Vec::new();
     let mut checked = 0;
-    for page in pages() {
+    // The changelog has to name the items that are removed.
+    for page in pages().into_iter().filter(|page| page.path != "CHANGELOG.md") {
         for span in page.spans.iter().filter(|span| !FOREIGN_NAMES.contains(&span.code.as_str())) {
             let Some(segments) = named_item(&span.code) else {
                 continue;
@@ -419,7 +420,7 @@ fn the_guides_to_controllers_and_drivers_quote_their_example() {
     assert!(page.contains(code), "change the page and search.rs in the same way");
 }
 
-/// The first release removes this test; see `docs/releasing.md`.
+/// The first upload to a registry removes this test; see `docs/releasing.md`.
 #[test]
 fn no_page_claims_that_the_crates_are_published() {
     let mut problems = Vec::new();

@@ -167,6 +167,19 @@ fn a_data_node_runs_with_its_permission_and_speaks_only_for_itself() {
     }
 }
 
+/// Operators grant both for as long as they may roll back to a version that knows only workers.
+#[test]
+fn a_data_node_runs_with_the_permissions_of_both_roles() {
+    let own = broker(1);
+    let (mut cluster, _) = cluster_with(vec![worker_acl(own), broker_acl(own)]);
+    cluster.start(own);
+    let is_active = |cluster: &TestCluster| {
+        cluster.image(own).and_then(|image| image.broker(own)).is_some_and(|it| it.is_active())
+    };
+    assert!(cluster.run_until(TIMEOUT, is_active));
+    assert!(can_speak_for(&mut cluster, own));
+}
+
 /// A registration that passes the checks of a controller with shards.
 fn registration(cluster: &TestCluster, id: NodeId, is_worker: bool) -> BrokerRegistrationRequest {
     let image = cluster.image(controller(1)).unwrap();
