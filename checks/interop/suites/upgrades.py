@@ -1,14 +1,22 @@
-"""The example `rolling_upgrade` goes from version 1 to 2, back, and to 2 again, under load and judged by Porcupine."""
+"""Upgrades, rollbacks and second upgrades, under load and judged by Porcupine.
+
+First the example `rolling_upgrade` changes between its own versions 1 and 2. Then that example and a service change
+between the previous release of quorate and this one.
+"""
 
 import contextlib
 import itertools
 import json
+import pathlib
 import random
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from harness.procs import run, wait_until
+from harness.clusters import TestContext
+from harness.lock_service import LockService
+from harness.procs import Server, run, wait_until
+from harness.releases import Binaries, build_previous_release
 from harness.steps import check, step
 from linearizability import porcupine
 from linearizability.clients import Attempt, Clients
@@ -63,6 +71,29 @@ class VersionedCluster(StoreCluster):
         return [program.with_name("rolling_upgrade"), *arguments, *self.options]
 
 
+class ReleasedCluster(VersionedCluster):
+    """A second cluster, whose new processes run the programs of a chosen release of quorate."""
+
+    def __init__(self, context: TestContext, binaries: Binaries) -> None:
+        super().__init__(context)
+        self._use(binaries)
+
+    def deploy_release(self, binaries: Binaries) -> None:
+        self._use(binaries)
+        self.deploy(*self.options)
+
+    def _use(self, binaries: Binaries) -> None:
+        self.program = binaries.example("sharded_store")
+        for controller in self.controllers.values():
+            controller.argv[0] = str(binaries.example("rolling_upgrade"))
+
+    def _directory(self, name: int | str) -> pathlib.Path:
+        return self.context.directory("released") / str(name)
+
+    def _server(self, name: str, *words: object) -> Server:
+        return super()._server(f"released-{name}", *words)
+
+
 class SettingsClient:
     """Changes the manager's settings. Each field is a key of the history."""
 
@@ -115,10 +146,12 @@ class UpgradesSuite:
     def __init__(self, context):
         self.context = context
         self.cluster = None
+        self.released_cluster = None
 
     def stop(self):
-        if self.cluster:
-            self.cluster.network.close()
+        for cluster in (self.cluster, self.released_cluster):
+            if cluster:
+                cluster.network.close()
 
     @step("Porcupine is built, and three controllers of version 1 run", setup=True)
     def start(self):
@@ -225,6 +258,54 @@ class UpgradesSuite:
         cluster.wait_for_quorum()
         check(self.files() == before, "a snapshot or the file of a shard has changed")
         check(cluster.set() == settings and "owner" in settings, settings)
+
+    @step("the previous release is built")
+    def previous_release(self) -> str:
+        self.previous = build_previous_release("lock_service", "rolling_upgrade", "sharded_store")
+        self.current = Binaries(self.context.example.resolve().parents[1])
+        return " and ".join(
+            run([str(it), "--version"])[1].strip() for it in (self.previous.quorate, self.context.quorate)
+        )
+
+    @step(
+        "controllers and workers of the previous release are upgraded, rolled back and upgraded, and lose no write",
+        needs=["previous_release"],
+    )
+    def release_rollout(self) -> str:
+        cluster = self.released_cluster = ReleasedCluster(self.context, self.previous)
+        cluster.start_controllers()
+        for _ in range(WORKERS):
+            cluster.wait_for_worker(cluster.add_worker())
+        clients, settings = Clients(cluster, cluster.create_store("users", SHARDS), KEYS), SettingsClient(cluster)
+
+        with clients.running(), repeating(lambda: clients.write(random.choice(KEYS))):
+            for binaries in (self.current, self.previous, self.current):
+                check(settings.change("quota"), settings.history)
+                stored = cluster.set()
+                cluster.deploy_release(binaries)
+                check(cluster.set() == stored, f"the settings {cluster.set()} instead of {stored}")
+
+                # Operators upgrade their tool last.
+                words = ["quorum", "status", "--bootstrap-controller", cluster.addresses]
+                code, output = run([str(self.previous.quorate), *words], WAIT_SECONDS)
+                check(code == 0, output)
+
+        for key in KEYS:
+            clients.send("GET", key, clients.write(key))()
+        return porcupine.check_linearizable(clients.history, "upgrades-releases")
+
+    @step(
+        "a service of the previous release is upgraded, rolled back and upgraded, and keeps its locks",
+        needs=["previous_release"],
+    )
+    def service_rollout(self) -> str:
+        service = LockService(self.context, self.previous.example("lock_service"))
+        for binaries in (self.current, self.previous, self.current):
+            # Each version then starts from a snapshot and a log that the other one has written.
+            service.write_snapshots()
+            service.acquire()
+            service.deploy(binaries.example("lock_service"))
+        return f"{len(service.tokens)} locks"
 
     def check_stops(self, server):
         code = server.wait_for_exit(WAIT_SECONDS)
