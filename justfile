@@ -14,7 +14,7 @@ quick:
 ci:
     .ci/run
 
-# The long checks, which run every night. They take 50 to 90 minutes on two cores, with their builds.
+# The long checks, which run every night. They take up to two hours on two cores, with their builds.
 long:
     .ci/run long
 
@@ -30,7 +30,7 @@ check +names:
 fmt:
     .ci/format && .ci/scripts --format
 
-# Check the Python code with ruff, and the shell scripts with ShellCheck.
+# Check the Python code with ruff and mypy, and the shell scripts with ShellCheck.
 scripts:
     .ci/scripts
 

@@ -33,6 +33,8 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          # Several checks compare with the previous release.
+          fetch-depth: 0
       - uses: actions/setup-java@v4
         if: matrix.group == 'interop'
         with:

@@ -15,11 +15,13 @@ env:
 jobs:
   long:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          # Several checks compare with the previous release.
+          fetch-depth: 0
       - uses: actions/setup-java@v4
         with:
           distribution: temurin
