@@ -56,8 +56,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 && [-1, id.index].contains(&request.index)
             {
                 let recovery = self.unclean_recovery(proposal, *id, partition);
-                let min_isr = self.controller.topic_rules(proposal.state(), topic.name()).min_isr;
-                response.partitions.push(describe_partition(topic, recovery, min_isr));
+                response.partitions.push(describe_partition(topic, recovery));
                 brokers.extend(recovery.replicas());
             }
         }
@@ -175,11 +174,7 @@ fn decode_cursor(cursor: i64, epoch: Epoch) -> SelectionPosition {
     if encode_cursor(position, epoch) == cursor { position } else { SelectionPosition::default() }
 }
 
-fn describe_partition(
-    topic: Topic<'_>,
-    recovery: UncleanRecovery<'_>,
-    min_isr: usize,
-) -> OfflinePartition {
+fn describe_partition(topic: Topic<'_>, recovery: UncleanRecovery<'_>) -> OfflinePartition {
     let UncleanRecovery { active, id, partition, .. } = recovery;
     let describe_replica = |node: NodeId| {
         let log = recovery.reported_log(node);
@@ -200,14 +195,7 @@ fn describe_partition(
         }
     };
 
-    // A reassignment that has replaced another one lists the empty replicas of the first like old
-    // replicas. Without directories, a new disk goes unnoticed.
-    let are_replicas_old =
-        !partition.is_reassigning() && active.image.features().metadata_version().has_directories();
-    let min_copies = if are_replicas_old { min_isr.min(partition.replicas.len()) } else { 1 };
-
     OfflinePartition {
-        min_copies: min_copies as i32,
         topic: topic.name().to_string(),
         topic_id: id.topic.0,
         index: id.index,

@@ -779,20 +779,6 @@ fn offline_partitions_are_selected_by_topic_and_index() {
 }
 
 #[test]
-fn the_replicas_of_a_replaced_move_do_not_count_as_copies() {
-    let mut cluster = TestController::with_brokers(4);
-    cluster.create_topic_with_configs("t", &[&[1]], &[("min.insync.replicas", "2")]);
-    cluster.fence_broker(1);
-    for target in [&[2, 3][..], &[4]] {
-        assert_eq!(reassign_partition(&mut cluster, "t", Some(target)), ErrorCode::None);
-    }
-
-    let request = DescribeOfflinePartitionsRequest::default();
-    let page: DescribeOfflinePartitionsResponse = cluster.send_request(request);
-    assert_eq!(page.partitions[0].min_copies, 1);
-}
-
-#[test]
 fn an_offline_partition_is_described_with_the_state_of_each_replica() {
     for (process, is_report_due, end) in
         [(SHORT, false, Some(10)), (Recovering, true, None), (Stock, false, None)]

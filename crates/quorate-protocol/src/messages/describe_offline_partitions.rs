@@ -60,11 +60,6 @@ pub struct OfflinePartition {
     pub last_leader_id: i32,
     /// The replicas, the preferred one first.
     pub replicas: Vec<OfflineReplica>,
-    /// How many replicas must have each record that is written with `acks=all`. That is the current
-    /// minimum ISR. It is 1 where an empty replica can pass for an old one: during a reassignment,
-    /// and below `metadata.version` 3.7-IV2.
-    #[field(tag = 0, default = 1)]
-    pub min_copies: i32,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

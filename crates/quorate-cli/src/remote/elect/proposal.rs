@@ -13,8 +13,8 @@
 //! 6. **No winner is proposed if a later log contradicts a last leader with a new disk.** That disk
 //!    may hold an outdated copy, and then the later log is right. Or it holds the rescued log, and
 //!    the later log is an abandoned branch (Raft, figure 8). Only the operator can know.
-//! 7. **No partition is emptied without an option.** Unregistered brokers are given up, unless only
-//!    empty replicas would remain, and the partition may have had committed records.
+//! 7. **Only the operator gives up a broker.** Even an unregistered broker may still have its disk,
+//!    and the only copy of acknowledged records.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -32,8 +32,7 @@ use crate::remote::rebalance::join_ids;
 /// The losses that the operator accepts.
 #[derive(Debug, Default, PartialEq, Eq, Args)]
 pub struct Choices {
-    /// Accept the loss of whatever only these brokers hold. Unregistered brokers are given up
-    /// anyway, unless that would empty the partition.
+    /// Accept the loss of whatever only these brokers hold.
     #[arg(long, value_name = "ID,…", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
     give_up: Vec<i32>,
     /// Accept the proposed winners even if they lack records of the logs that were read. A log that
@@ -108,28 +107,6 @@ impl ComparedPartition {
         let is_empty = replica.state.is_presumed_empty
             || replica.log.as_ref().is_ok_and(|log| !has_records(log));
         !is_empty || !self.replicas.iter().any(Replica::is_running_and_unread)
-    }
-
-    /// Whether an election without the unregistered brokers may empty the partition (rule 7). A new
-    /// replica whose log is unread counts as empty.
-    fn would_be_emptied(&self) -> bool {
-        let registered = self.replicas.iter().filter(|replica| !replica.is_unregistered());
-        let is_new =
-            |replica: &Replica| replica.state.is_being_added || replica.state.is_presumed_empty;
-        let are_all_empty = registered.clone().all(|replica| match &replica.log {
-            Ok(log) => !has_records(log),
-            Err(_) => is_new(replica),
-        });
-
-        // The partition counts as unused if too few replicas are gone to hold all copies of a
-        // committed record. One empty log is not enough evidence for that, because a disk that was
-        // replaced while the partition had a leader does not count as new.
-        let is_gone =
-            |replica: &&Replica| replica.is_unregistered() || replica.state.is_presumed_empty;
-        let gone_count = self.replicas.iter().filter(is_gone).count();
-        let old_count = registered.filter(|replica| !is_new(replica)).count();
-        let is_unused = (gone_count as i32) < self.state.min_copies && old_count >= 2;
-        are_all_empty && !is_unused
     }
 }
 
@@ -362,12 +339,8 @@ impl Choices {
         partition: &'a ComparedPartition,
     ) -> impl Iterator<Item = &'a Replica> {
         let gives_up_all = self.empties(partition);
-        let gives_up_unregistered = !partition.would_be_emptied();
-        let is_given_up = move |replica: &Replica| {
-            gives_up_all
-                || self.give_up.contains(&replica.id())
-                || (gives_up_unregistered && replica.is_unregistered())
-        };
+        let is_given_up =
+            move |replica: &Replica| gives_up_all || self.give_up.contains(&replica.id());
         partition.replicas.iter().filter(move |replica| !is_given_up(replica))
     }
 }
@@ -447,28 +420,12 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn empty_replicas_win_by_default_only_if_they_show_that_nothing_was_committed() {
-        for (min_copies, states, is_accepted) in [
-            (2, [Unregistered, EMPTY, EMPTY], true),
-            (1, [Unregistered, EMPTY, EMPTY], false),
-            (2, [Unregistered, Unregistered, EMPTY], false),
-            (3, [Unregistered, Unregistered, EMPTY], false),
-            (2, [Unregistered, Rescued(0, &[]), EMPTY], false),
-        ] {
-            let mut partition = partition(0, states);
-            partition.state.min_copies = min_copies;
-            let outcome = Choices::default().propose(&partition).outcome;
-            assert_eq!(outcome == Outcome::Accepted, is_accepted, "{min_copies} of {states:?}");
-        }
-    }
-
-    #[test]
     fn by_default_only_a_log_that_contains_all_others_is_accepted() {
         let many_epochs = Vec::from_iter((50..82).rev().map(|epoch| (epoch, i64::from(epoch))));
         for (states, expected) in [
             ([EMPTY, SHORT, LONG], Some((3, true))),
             ([EMPTY, LONG, LONG], Some((2, true))),
-            ([Unregistered, SHORT, NEWER], Some((3, true))),
+            ([Unregistered, SHORT, NEWER], Some((3, false))),
             ([Down, LONG, LONG], Some((2, false))),
             ([EMPTY, EMPTY, Unread], None),
             ([Down, Down, Down], None),
@@ -497,7 +454,7 @@ pub(super) mod tests {
             ([Rescued(0, &[(0, 10)]), SHORT, NEWER], Some((3, true))),
             // An unregistered broker may still have the only records.
             ([Unregistered, Unregistered, Rescued(0, &[])], Some((3, false))),
-            ([Unregistered, Unregistered, Rescued(0, &[(0, 10)])], Some((3, true))),
+            ([Unregistered, Unregistered, Rescued(0, &[(0, 10)])], Some((3, false))),
             ([Unregistered, Unregistered, EMPTY], Some((3, false))),
             ([Unregistered, EMPTY, EMPTY], Some((2, false))),
             // A copy has begun at the start of a trimmed log, but has no record yet.
@@ -536,6 +493,7 @@ pub(super) mod tests {
             ([Rescued(0, &[(0, 20)]), SHORT, NEWER], &["--winner 3", "--winner 1"]),
             ([Unregistered, Unregistered, Rescued(0, &[])], &["--give-up 1,2"]),
             ([Unregistered, EMPTY, EMPTY], &["--give-up 1"]),
+            ([Unregistered, SHORT, SHORT], &["--give-up 1"]),
             ([Down, Down, Down], &[]),
         ] {
             let partition = partition(0, states);
