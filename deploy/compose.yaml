@@ -1,6 +1,7 @@
 # Three controllers of quorate and three stock brokers on one machine; see docs/operations/containers.md.
 #
-#   docker compose --file deploy/compose.yaml up --build --wait
+#   BOOTSTRAP=true docker compose --file deploy/compose.yaml up --build --wait   # only for a new cluster
+#   docker compose --file deploy/compose.yaml up --wait
 #
 # Nothing is encrypted or authenticated, so the ports are published only on this machine.
 name: quorate
@@ -73,6 +74,8 @@ services:
     environment:
       <<: *controller-environment
       KAFKA_NODE_ID: "1"
+      # With a lasting permission, a start without the volumes would create an empty cluster.
+      KAFKA_QUORATE_BOOTSTRAP_ENABLE: ${BOOTSTRAP:-false}
     ports: ["127.0.0.1:9404:9404"]
     volumes: ["controller-1:/var/lib/quorate"]
 

@@ -135,7 +135,14 @@ struct Args {
 #[derive(Subcommand)]
 enum Command {
     /// Runs node 1, 2 or 3 with its files in a directory
-    Serve { id: i32, directory: String },
+    Serve {
+        id: i32,
+        directory: String,
+        /// Permits a new service, unless the others have one. Addresses on loopback need no
+        /// permission
+        #[arg(long)]
+        bootstrap: bool,
+    },
     #[command(flatten)]
     Request(Request),
 }
@@ -145,14 +152,16 @@ async fn main() -> anyhow::Result<ExitCode> {
     let Args { servers, peers, command } = Args::parse();
     let request = match command {
         Command::Request(request) => request,
-        Command::Serve { id, directory } => {
+        Command::Serve { id, directory, bootstrap } => {
             let Some((_, address)) = (1..).zip(servers.split(',')).find(|(node, _)| *node == id)
             else {
                 anyhow::bail!("--servers has no address for node {id}");
             };
 
             tracing_subscriber::fmt().init();
-            let locks = ServiceSpec::new(Locks, NodeId(id), directory, &peers).start().await?;
+            let mode = if bootstrap { StartMode::BootstrapOrJoin } else { StartMode::Auto };
+            let spec = ServiceSpec::new(Locks, NodeId(id), directory, &peers).with_start_mode(mode);
+            let locks = spec.start().await?;
             locks.serve(address).await?;
             return Ok(ExitCode::SUCCESS);
         }

@@ -25,7 +25,9 @@ use quorate_controller::manager::TopicSpec;
 use quorate_controller::{ControllerCommand, ItemError};
 use quorate_engine::{CommandId, Engine, EngineConfig, EngineOutput, MemoryLog, StateSnapshot};
 use quorate_metadata::{LoadedSnapshot, PartitionId, decode_snapshot, encode_snapshot};
-use quorate_types::{IncarnationId, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, WallTime};
+use quorate_types::{
+    DirectoryId, IncarnationId, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, WallTime,
+};
 
 const CLUSTER_ID: &str = "search";
 
@@ -107,8 +109,9 @@ impl Cluster {
         let now = MonoTime::ZERO;
         let mut brokers = BTreeMap::new();
         for id in 1..=3 {
-            let config = LifecycleConfig::new(NodeId(id), CLUSTER_ID, IncarnationId(rng.uuid()));
-            let storage = ReplicaStorageConfig::new(vec![(config.directories[0], "memory".into())]);
+            let (incarnation, disk) = (IncarnationId(rng.uuid()), DirectoryId(rng.uuid()));
+            let config = LifecycleConfig::new(NodeId(id), CLUSTER_ID, incarnation, vec![disk]);
+            let storage = ReplicaStorageConfig::new(vec![(disk, "memory".into())]);
             let mut broker = Broker::new(config, Default::default(), storage);
             broker.handle(now, BrokerInput::Start);
             brokers.insert(id, (broker, Leaderships::default()));

@@ -17,7 +17,7 @@ use quorate::controller::manager::{Manager, Tx};
 use quorate::controller::{ApiError, Plugins};
 use quorate::metadata::Table;
 use quorate::shards::WorkerSpec;
-use quorate::{ControllerSpec, ManagerClient, NodeId};
+use quorate::{ControllerSpec, ManagerClient, NodeId, StartMode};
 use quorate_examples::sharded_store;
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
@@ -66,7 +66,7 @@ pub(crate) mod v2 {
 
     /// Below level 2 the response has no owner, which tells the client that none was stored.
     pub(crate) struct Service {
-        /// Stores `owner` even below level 2, to demonstrate the data loss that levels prevent.
+        /// Stores `owner` even below level 2, to show that version 1 keeps an unknown field.
         pub(crate) ignores_level: bool,
     }
 
@@ -78,7 +78,7 @@ pub(crate) mod v2 {
             let mut settings = tx.get(SETTINGS, &())?.unwrap_or_default();
             settings.quota = change.quota.or(settings.quota);
 
-            // At level 1 a controller of version 1 can become active, and would drop the field.
+            // At level 1 a controller of version 1 can become active, and would ignore the field.
             if tx.program_level() >= 2 || self.ignores_level {
                 settings.owner = change.owner.or(settings.owner);
             }
@@ -110,7 +110,7 @@ struct Args {
     /// The version of a controller or worker
     #[arg(long, global = true, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=2))]
     release: u8,
-    /// Lets version 2 store the owner before level 2 is finalized, so a rollback loses it
+    /// Lets version 2 store the owner before level 2 is finalized
     #[arg(long, global = true)]
     ignore_level: bool,
     #[command(subcommand)]
@@ -126,6 +126,10 @@ enum Command {
         /// Listens here instead of at its address in --controllers, for example behind a proxy
         #[arg(long)]
         listen: Option<String>,
+        /// Permits a new cluster, unless the others have one. Addresses on loopback need no
+        /// permission
+        #[arg(long)]
+        bootstrap: bool,
     },
     /// Runs a worker, which leaves on SIGTERM
     Worker { address: String, shared_directory: PathBuf },
@@ -159,8 +163,11 @@ async fn main() -> anyhow::Result<()> {
     let Args { controllers, release, ignore_level, command } = Args::parse();
 
     match command {
-        Command::Controller { id, directory, listen } => {
+        Command::Controller { id, directory, listen, bootstrap } => {
             let mut spec = ControllerSpec::new(NodeId(id), directory, &controllers)?;
+            if bootstrap {
+                spec = spec.with_start_mode(StartMode::BootstrapOrJoin);
+            }
             if let Some(address) = listen {
                 spec = spec.with_socket(std::net::TcpListener::bind(&address).context(address)?);
             }

@@ -13,7 +13,7 @@ use quorate::protocol::messages::CreateAclsRequest;
 use quorate::protocol::messages::create_acls::AclCreation;
 use quorate::shards::WorkerSpec;
 use quorate::types::{ErrorCode, NodeId};
-use quorate::{ClientSecurity, ControllerSpec, ManagerClient, ObserverSpec};
+use quorate::{ClientSecurity, ControllerSpec, ManagerClient, ObserverSpec, StartMode};
 
 const AUTHORITY_FILE: &str = "tls/ca.pem";
 
@@ -47,7 +47,7 @@ impl Process {
         Ok(Process { controllers, key_file, security })
     }
 
-    async fn run_controller(&self, id: i32) -> anyhow::Result<()> {
+    async fn run_controller(&self, id: i32, bootstrap: bool) -> anyhow::Result<()> {
         // A new cluster has no ACLs, so the controllers and the first administrator are super
         // users.
         let super_users = ["CN=controller", "CN=admin"].map(Principal::user);
@@ -60,6 +60,9 @@ impl Process {
             .with_tls_files(&self.key_file, AUTHORITY_FILE)?;
         spec.config.authorizer = Some(authorizer);
         spec.config.plugins = plugins;
+        if bootstrap {
+            spec = spec.with_start_mode(StartMode::BootstrapOrJoin);
+        }
         let controller = spec.start().await?;
         controller.stopped().await;
         Ok(controller.shutdown().await?)
@@ -140,7 +143,13 @@ struct Args {
 #[derive(Subcommand)]
 enum Command {
     /// Runs controller 1, 2 or 3
-    Controller { id: i32 },
+    Controller {
+        id: i32,
+        /// Permits a new cluster, unless the others have one. Addresses on loopback need no
+        /// permission
+        #[arg(long)]
+        bootstrap: bool,
+    },
     /// Runs a worker
     Worker { id: i32 },
     /// Prints all routes, and then their changes
@@ -160,7 +169,7 @@ async fn main() -> anyhow::Result<()> {
 
     let process = Process::new(&args.certificate, controllers)?;
     match args.command {
-        Command::Controller { id } => process.run_controller(id).await,
+        Command::Controller { id, bootstrap } => process.run_controller(id, bootstrap).await,
         Command::Worker { id } => process.run_worker(id).await,
         Command::Watch => process.watch().await,
         Command::Set { service, address } => process.set_route(service, address).await,

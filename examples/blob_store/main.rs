@@ -21,7 +21,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
 use quorate::routing::Routes;
 use quorate::types::{NodeId, Offset, WallTime};
-use quorate::{BrokerSpec, ClientSecurity, ControllerSpec, ManagerClient, ObserverSpec};
+use quorate::{BrokerSpec, ClientSecurity, ControllerSpec, ManagerClient, ObserverSpec, StartMode};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
@@ -48,7 +48,14 @@ struct Args {
 #[derive(Subcommand)]
 enum Command {
     /// Runs controller 1, 2 or 3
-    Controller { id: i32, directory: PathBuf },
+    Controller {
+        id: i32,
+        directory: PathBuf,
+        /// Permits a new cluster, unless the others have one. Addresses on loopback need no
+        /// permission
+        #[arg(long)]
+        bootstrap: bool,
+    },
     /// Runs a data node, whose disk is `ssd` or `hdd`
     Node {
         id: i32,
@@ -93,8 +100,8 @@ fn main() -> anyhow::Result<ExitCode> {
     match command {
         // With the plugins, `rebalance` obeys the rules of our placer.
         Command::Quorate(_) => Ok(quorate_cli::run(plugins())),
-        Command::Controller { id, directory } => {
-            run(run_controller(NodeId(id), directory, &controllers, key))
+        Command::Controller { id, directory, bootstrap } => {
+            run(run_controller(NodeId(id), directory, &controllers, key, bootstrap))
         }
         Command::Node { id, directory, address, disk, capacity, rack } => {
             let mut spec = BrokerSpec::new(NodeId(id), directory, &controllers)?
@@ -123,8 +130,12 @@ async fn run_controller(
     directory: PathBuf,
     controllers: &str,
     key: Option<PathBuf>,
+    bootstrap: bool,
 ) -> anyhow::Result<()> {
     let mut spec = ControllerSpec::new(id, directory, controllers)?;
+    if bootstrap {
+        spec = spec.with_start_mode(StartMode::BootstrapOrJoin);
+    }
     spec.config.plugins = plugins();
     spec.config.broker_session_timeout = Duration::from_secs(2);
     spec.config.broker_heartbeat_interval = Duration::from_millis(500);

@@ -10,7 +10,7 @@ use quorate_broker::replicas::{
 };
 use quorate_broker::{Broker, BrokerInput, BrokerOutput, BrokerRequestId};
 use quorate_metadata::{Delta, Loader, MetadataImage, PartitionId};
-use quorate_types::{IncarnationId, MonoTime, NodeId, Offset, Rng};
+use quorate_types::{DirectoryId, IncarnationId, MonoTime, NodeId, Offset, Rng};
 
 use crate::cluster::CallId;
 use crate::controllers::Controllers;
@@ -24,12 +24,18 @@ pub struct BrokerNode {
 }
 
 impl BrokerNode {
-    pub fn start(id: NodeId, disk: &str, now: MonoTime, rng: &mut Rng) -> BrokerNode {
-        let mut config = LifecycleConfig::new(id, CLUSTER_ID, IncarnationId(rng.uuid()));
+    pub fn start(
+        id: NodeId,
+        disk: &str,
+        directory: DirectoryId,
+        now: MonoTime,
+        rng: &mut Rng,
+    ) -> BrokerNode {
+        let incarnation = IncarnationId(rng.uuid());
+        let mut config = LifecycleConfig::new(id, CLUSTER_ID, incarnation, vec![directory]);
         config.labels.insert("disk".to_owned(), disk.to_owned());
 
-        // This id follows from the node id. A real broker stores a random id on each disk.
-        let storage = ReplicaStorageConfig::new(vec![(config.directories[0], "memory".into())]);
+        let storage = ReplicaStorageConfig::new(vec![(directory, "memory".into())]);
         let mut broker = Broker::new(config, Default::default(), storage);
         broker.handle(now, BrokerInput::Start);
 

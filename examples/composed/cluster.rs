@@ -13,7 +13,7 @@ use quorate_protocol::messages::incremental_alter_configs::{
 use quorate_protocol::messages::{
     IncrementalAlterConfigsRequest, Request, Response, UpdateFeaturesRequest,
 };
-use quorate_types::{ErrorCode, MonoTime, NodeId, Rng};
+use quorate_types::{DirectoryId, ErrorCode, MonoTime, NodeId, Rng};
 
 use crate::broker::BrokerNode;
 use crate::controllers::Controllers;
@@ -39,7 +39,10 @@ impl Cluster {
         let now = MonoTime::ZERO;
         let mut rng = Rng::new(seed);
         let brokers = [(11, "ssd"), (12, "ssd"), (13, "ssd"), (14, "hdd")]
-            .map(|(id, disk)| (id, BrokerNode::start(NodeId(id), disk, now, &mut rng)))
+            .map(|(id, disk)| {
+                let directory = DirectoryId(rng.uuid());
+                (id, BrokerNode::start(NodeId(id), disk, directory, now, &mut rng))
+            })
             .into();
 
         let controllers = Controllers::start(seed)?;
@@ -49,7 +52,9 @@ impl Cluster {
     }
 
     pub fn add_broker(&mut self, id: i32, disk: &str) {
-        self.brokers.insert(id, BrokerNode::start(NodeId(id), disk, self.now, &mut self.rng));
+        let directory = DirectoryId(self.rng.uuid());
+        let broker = BrokerNode::start(NodeId(id), disk, directory, self.now, &mut self.rng);
+        self.brokers.insert(id, broker);
     }
 
     pub fn run_for(&mut self, seconds: u64) -> anyhow::Result<()> {

@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Loads the routes. That can take long on a slow link, so this function keeps waiting as long as
@@ -31,7 +32,8 @@ pub(super) async fn follow(controllers: &str) -> anyhow::Result<Routes> {
     }
 }
 
-/// Sends a request to the owner of its key, until an owner responds.
+/// Sends a request to the owner of its key, until an owner responds. A write fails instead if its
+/// outcome is unknown.
 pub(super) async fn send(
     routes: &Routes,
     verb: &str,
@@ -53,18 +55,36 @@ pub(super) async fn send(
             }
 
             let line = format!("{verb} {name} {} {key} {value}\n", route.shard());
-            match timeout(ATTEMPT_TIMEOUT, send_once(&route, &line)).await {
-                Ok(Ok(response)) if response.starts_with("ERROR") => bail!(response),
-                Ok(Ok(response)) if response != "NOT_OWNER" => return Ok(response),
-                _ => routes.wait_before_retry(&route).await,
+            if let Some(response) = send_once(&route, &line, verb == "PUT").await? {
+                return Ok(response);
             }
+            routes.wait_before_retry(&route).await;
         }
     };
     timeout(REQUEST_TIMEOUT, attempts).await.context("no worker has responded")?
 }
 
-async fn send_once(route: &Route, line: &str) -> io::Result<String> {
-    let mut socket = BufReader::new(TcpStream::connect(&route.address).await?);
+/// Returns `None` if the request can be sent again.
+async fn send_once(route: &Route, line: &str, is_write: bool) -> anyhow::Result<Option<String>> {
+    let Ok(Ok(socket)) = timeout(ATTEMPT_TIMEOUT, TcpStream::connect(&route.address)).await else {
+        return Ok(None);
+    };
+
+    let limit = if is_write { WRITE_TIMEOUT } else { ATTEMPT_TIMEOUT };
+    match timeout(limit, exchange(socket, line)).await {
+        Ok(Ok(response)) if response.starts_with("ERROR") => bail!(response),
+        Ok(Ok(response)) => Ok(Some(response).filter(|response| response != "NOT_OWNER")),
+        // The worker may have stored the value. A second attempt could then overwrite what another
+        // client has written since.
+        _ if is_write => {
+            bail!("the worker has not responded, so the value may or may not be stored")
+        }
+        _ => Ok(None),
+    }
+}
+
+async fn exchange(socket: TcpStream, line: &str) -> io::Result<String> {
+    let mut socket = BufReader::new(socket);
     socket.write_all(line.as_bytes()).await?;
     socket.lines().next_line().await?.ok_or(ErrorKind::UnexpectedEof.into())
 }

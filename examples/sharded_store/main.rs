@@ -488,7 +488,9 @@ async fn main() -> anyhow::Result<()> {
             let mut spec = ControllerSpec::new(NodeId(id), directory, &controllers)?;
             if standalone {
                 spec = spec.with_start_mode(StartMode::Standalone);
-            } else if !bootstrap {
+            } else if bootstrap {
+                spec = spec.with_start_mode(StartMode::BootstrapOrJoin);
+            } else {
                 // Empty directories can also mean lost disks. A new cluster would deny that any
                 // store exists.
                 spec = spec.with_start_mode(StartMode::JoinOnly);

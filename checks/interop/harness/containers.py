@@ -46,16 +46,21 @@ def read_image():
     return json.loads(arguments("ENTRYPOINT")[-1]), json.loads(arguments("CMD")[-1]), environment
 
 
-def compose_container(name, service):
-    """A service of the Compose file. One with an image of its own has no command."""
+def compose_container(name, service, shell=None):
+    """A service of the Compose file, with the variables of the `shell`. One with an image of its own has no command."""
+
+    def interpolate(value):
+        return re.sub(r"\$\{(\w+):-(\w*)\}", lambda found: (shell or {}).get(found[1], found[2]), value)
+
     entry_point, arguments, environment = read_image() if "build" in service else ([], [], {})
     ports = dict(tuple(port.split(":")[-2:]) for port in service["ports"])
     argv = entry_point + service.get("command", arguments)
-    return Container(name, argv, environment | service["environment"], service["volumes"][0].split(":")[1], ports)
+    own = {key: interpolate(value) for key, value in service["environment"].items()}
+    return Container(name, argv, environment | own, service["volumes"][0].split(":")[1], ports)
 
 
 def pod_container(stateful_set, index):
-    """A pod of the StatefulSet, with the name of its own Service. Without its ConfigMaps, it may bootstrap a cluster."""
+    """A pod of the StatefulSet, with the name of its own Service. It has none of its ConfigMaps."""
     spec = stateful_set["spec"]
     [container] = spec["template"]["spec"]["containers"]
     fields = {"metadata.namespace": NAMESPACE, "metadata.labels['apps.kubernetes.io/pod-index']": str(index)}

@@ -138,6 +138,7 @@ class ContainersSuite:
         pods = [containers.pod_container(stateful_set, index) for index in range(stateful_set["spec"]["replicas"])]
         engine = LocalEngine(self.context, [pod.host for pod in pods])
         servers = [engine.controller(pod) for pod in pods]
+        servers[0].env["KAFKA_QUORATE_BOOTSTRAP_ENABLE"] = "true"
 
         def probe(pod, name):
             request = spec[name]["httpGet"]
@@ -156,6 +157,7 @@ class ContainersSuite:
 
         servers[0].kill()
         shutil.rmtree(engine.volume(pods[0]))
+        del servers[0].env["KAFKA_QUORATE_BOOTSTRAP_ENABLE"]
         servers[0].start()
         wait_until(lambda: probe(pods[0], "readinessProbe") == 200, 60, "readiness of the pod with a new volume")
 
@@ -189,7 +191,7 @@ class ContainersSuite:
             code, out = run(command, env=environment | moved | {variable: str(home / "own")})
             check(code == 0 and (home / "own" / "meta.properties").exists(), f"{variable}: {out}")
 
-    @step("the health check of Compose fails for a lone controller, and passes for three")
+    @step("the health check of Compose fails for a lone controller, and passes for three that may bootstrap")
     def compose_controllers(self):
         [compose] = self.read_yaml(COMPOSE_FILE)
         self.services = compose["services"]
@@ -205,6 +207,12 @@ class ContainersSuite:
 
         for server in servers[1:]:
             server.start()
+        servers[0].wait_for("start node 1 once with KAFKA_QUORATE_BOOTSTRAP_ENABLE=true", 60)
+
+        servers[0].terminate(30)
+        first = containers.compose_container(members[0].host, self.services[members[0].host], {"BOOTSTRAP": "true"})
+        servers[0].env = self.engine.environment(first)
+        servers[0].start()
         wait_until(lambda: all(map(is_healthy, members)), 60, "health of all controllers")
         check(not any("unknown key" in server.text() for server in servers), servers[0].text())
         return f"voters {self.wait_for_voters(self.engine, members)}"

@@ -65,6 +65,9 @@ class OperatorsSuite(FullClusterSuite):
 
     @step("kafka-features upgrades to the brokers' release and shows it", needs=["start"])
     def upgrade(self):
+        # The release enables ELR, which needs a chosen minimum ISR.
+        default = ["--entity-type", "brokers", "--entity-default"]
+        self.cluster.broker_tool("kafka-configs", "--alter", *default, "--add-config", "min.insync.replicas=1")
         output = self.cluster.broker_tool("kafka-features", "upgrade", "--release-version", self.kafka.metadata_release)
         check("metadata.version was upgraded to" in output, output)
         out = self.cluster.controller_tool("kafka-features", "describe")

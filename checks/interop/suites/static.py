@@ -103,6 +103,9 @@ class StaticSuite(FullClusterSuite):
         self.wait_until_voters_report_versions()
         check(self.kraft_version() == 0, "the dry run has changed kraft.version")
 
+        # The release enables ELR, which needs a chosen minimum ISR.
+        default = ["--entity-type", "brokers", "--entity-default"]
+        self.cluster.broker_tool("kafka-configs", "--alter", *default, "--add-config", "min.insync.replicas=1")
         output = self.cluster.broker_tool("kafka-features", "upgrade", "--release-version", self.kafka.metadata_release)
         check("metadata.version was upgraded to" in output, output)
         if self.kraft_version() == 0:

@@ -159,22 +159,24 @@ class UpgradesSuite:
         self.cluster = VersionedCluster(self.context)
         self.cluster.start_controllers()
 
-    @step("Porcupine finds the lost field if version 2 writes it before level 2", needs=["start"])
+    @step("version 1 keeps a field that version 2 has written before level 2, and Porcupine would find its loss", needs=["start"])
     def control(self):
         settings = SettingsClient(self.cluster)
         self.cluster.deploy("--release", "2", "--ignore-level")
         check(settings.change("owner"), settings.history)
 
-        # The history lacks the response of version 1, so only a field that is gone from the table can be the violation.
         self.cluster.deploy("--release", "1")
         self.cluster.set()
         self.cluster.deploy("--release", "2", "--ignore-level")
-        stored = self.cluster.set()
+        check(self.cluster.set().get("owner"), "version 1 has dropped the field")
         now_ns = time.monotonic_ns()
-        settings.history.append(Attempt("GET", "owner", stored.get("owner", ""), "ok", "manager", now_ns, now_ns + 1))
+        settings.history.append(Attempt("GET", "owner", "", "ok", "manager", now_ns, now_ns + 1))
 
         output, _ = porcupine.judge(settings.history, self.context.directory("histories"), "ignored-level")
         check(output.startswith("Illegal "), f"{output}: {settings.history}")
+
+        # The next step begins without the field.
+        self.cluster.set("--owner", "")
         self.cluster.deploy("--release", "1")
         return output
 

@@ -21,6 +21,9 @@ NOT_CONTROLLER = 41
 AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 SUPER_USERS = "User:ANONYMOUS"
 ENTRIES = {
+    # Kafka's defaults, which a new cluster of quorate replaces.
+    "default.replication.factor": 1,
+    "min.insync.replicas": 1,
     "authorizer.class.name": AUTHORIZER,
     "super.users": SUPER_USERS,
     "broker.session.timeout.ms": SESSION_MS,

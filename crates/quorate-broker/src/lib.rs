@@ -18,7 +18,7 @@
 //! use quorate_broker::{Broker, BrokerInput, BrokerOutput};
 //! use quorate_controller::{ControllerCommand, QuorumController};
 //! use quorate_engine::SingleNode;
-//! use quorate_types::{IncarnationId, NodeId, Rng};
+//! use quorate_types::{DirectoryId, IncarnationId, NodeId, Rng};
 //! # use std::{collections::BTreeSet, io};
 //! # use quorate_broker::replicas::*;
 //! # use quorate_metadata::PartitionId;
@@ -34,9 +34,12 @@
 //!
 //! let mut controller = SingleNode::new(QuorumController::new("search", Default::default()), 1);
 //!
-//! // Each start needs a new incarnation id. In a real broker, use a random seed.
-//! let config = LifecycleConfig::new(NodeId(4), "search", IncarnationId(Rng::new(1).uuid()));
-//! let directories = ReplicaStorageConfig::new(vec![(config.directories[0], "data".into())]);
+//! // Each start needs a new incarnation id, and each disk stores its own directory id. In a real
+//! // broker, use a random seed.
+//! let mut rng = Rng::new(1);
+//! let (incarnation, disk) = (IncarnationId(rng.uuid()), DirectoryId(rng.uuid()));
+//! let config = LifecycleConfig::new(NodeId(4), "search", incarnation, vec![disk]);
+//! let directories = ReplicaStorageConfig::new(vec![(disk, "data".into())]);
 //! let mut broker = Broker::new(config, Default::default(), directories);
 //! broker.handle(controller.now(), BrokerInput::Start);
 //!

@@ -161,19 +161,22 @@ pub enum RaftControllerError {
 /// fn run_round<S: RaftStorage>(
 ///     controller: &mut RaftController<u64>,
 ///     raft: &mut StoredRaft<S>,
-///     mut inputs: impl Iterator<Item = RaftInput<S::Payload>>,
+///     mut messages: impl Iterator<Item = (String, RaftInput<S::Payload>)>,
 ///     requests: Vec<(ControllerCommand, u64)>,
 ///     now: MonoTime,
 ///     wall_time: WallTime,
 /// ) -> Result<(), RaftControllerError> {
-///     // 1. Pass on all waiting inputs, with a `Tick` at Raft's deadline, and all requests.
+///     // 1. Pass on the time, all waiting messages with their cluster ids, and all requests.
+///     raft.handle(now, RaftInput::Tick);
 ///     loop {
 ///         // Your driver also sends Raft's messages here.
 ///         while let Some(output) = raft.poll(now)? {
 ///             controller.on_raft_output(&output);
 ///         }
-///         let Some(input) = inputs.next() else { break };
-///         raft.raft_mut().handle(now, input);
+///         let Some((cluster_id, message)) = messages.next() else { break };
+///         if let Err(error) = raft.receive(now, &cluster_id, message) {
+///             eprintln!("{error}");
+///         }
 ///     }
 ///     for (command, reply_to) in requests {
 ///         controller.submit(command, reply_to);

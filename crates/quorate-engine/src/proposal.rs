@@ -160,6 +160,12 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
         self.result.allow_split = true;
     }
 
+    /// Lets the batch of this atomic proposal exceed its limit by so many `records`. This is for a
+    /// few records of bookkeeping, which must be committed together with a change of any size.
+    pub fn extend_batch(&mut self, records: usize) {
+        self.context.max_batch_records = self.context.max_batch_records.saturating_add(records);
+    }
+
     /// How many more records fit in the batch of an atomic proposal. Check this number to reject or
     /// split a large change before you add its records.
     pub fn remaining_batch_records(&self) -> usize {

@@ -4,15 +4,20 @@ use std::path::{Path, PathBuf};
 
 use quorate_broker::clean_shutdown::{self, ClosedReplicas};
 use quorate_controller::__private::bootstrap_feature_level;
+use quorate_controller::ControllerConfig;
 use quorate_engine::ReplicatedState;
+use quorate_metadata::__private::safe_defaults_record;
 use quorate_metadata::{
-    InvalidRecord, MetadataImage, MetadataStateMachine, MetadataVersion, decode_records,
+    ConfigKind, Features, InvalidRecord, MetadataImage, MetadataStateMachine, MetadataVersion,
+    decode_records,
 };
-use quorate_protocol::records::VersionedRecord;
+use quorate_protocol::records::{ConfigRecord, MetadataRecord, VersionedRecord};
 use quorate_protocol::snapshot::{SnapshotEntry, SnapshotReader};
 use quorate_storage::vfs::Vfs;
 use quorate_storage::{RecoveredState, file_names};
 use quorate_types::{BrokerEpoch, ControlRecord, Offset, OffsetAndEpoch};
+
+use crate::health::MIN_INSYNC_REPLICAS;
 
 /// The maximum size of a clean shutdown file in bytes; a real one is far smaller.
 const MAX_CLEAN_SHUTDOWN_BYTES: u64 = 4096;
@@ -108,6 +113,36 @@ pub fn bootstrap_records(
 /// voter may be one of Kafka's.
 pub fn default_bootstrap_records() -> Vec<VersionedRecord> {
     quorate_controller::__private::bootstrap_records(MetadataVersion::DEFAULT)
+}
+
+/// Adds the full node's defaults to the bootstrap records of a new cluster: their marker, and with
+/// ELR a minimum ISR of 2, unless another is configured.
+///
+/// The records of a restored cluster contain more than features and users, and stay as they are.
+pub fn add_safe_defaults(config: &mut ControllerConfig) {
+    let is_formatting = |record: &VersionedRecord| {
+        matches!(
+            record.data,
+            MetadataRecord::FeatureLevel(_) | MetadataRecord::UserScramCredential(_)
+        )
+    };
+    let Some(records) = &mut config.bootstrap_records else { return };
+    if !records.iter().all(is_formatting) {
+        return;
+    }
+    records.push(safe_defaults_record());
+
+    // With ELR the stored value overrides the files of all brokers. Without ELR those files count.
+    let has_elr = bootstrap_feature_level(records, Features::ELR).is_some_and(|level| level > 0);
+    if has_elr && !config.static_configs.contains_key(MIN_INSYNC_REPLICAS) {
+        let record = ConfigRecord {
+            resource_type: ConfigKind::BROKER.0,
+            name: MIN_INSYNC_REPLICAS.to_owned(),
+            value: Some("2".to_owned()),
+            ..Default::default()
+        };
+        records.push(VersionedRecord::new(0, record));
+    }
 }
 
 /// Checks whether this controller could lead a new cluster that starts with the `bootstrap`

@@ -87,6 +87,7 @@ mod metadata_version;
 mod program_levels;
 mod record_decoder;
 mod recovery;
+mod safe_defaults;
 pub mod shards;
 mod snapshot;
 mod table_error;
@@ -94,6 +95,8 @@ mod topic_name;
 mod topics;
 #[cfg(feature = "serde")]
 mod typed_table;
+#[cfg(feature = "serde")]
+mod unknown_fields;
 
 pub use apply::MetadataStateMachine;
 pub use change::Change;
@@ -131,6 +134,7 @@ pub use typed_table::Table;
 #[doc(hidden)]
 pub mod __private {
     pub use crate::recovery::{ImageRecovery, ImageRecoveryError, raise_epoch};
+    pub use crate::safe_defaults::safe_defaults_record;
     pub use crate::shards::ejection::worker_ejection_record;
     pub use crate::shards::last_owner::last_owner_record;
     pub use crate::shards::table_records::{

@@ -10,6 +10,7 @@ use quorate_types::{TopicId, Uuid};
 use serde_core::Serialize;
 use serde_core::de::DeserializeOwned;
 
+use crate::unknown_fields::with_unknown_fields;
 use crate::{Change, Delta, MetadataImage, TableError, TableValue};
 
 /// The maximum size of an encoded key in bytes.
@@ -149,6 +150,34 @@ where
             value: Some(value.into()),
             ..Default::default()
         })
+    }
+
+    /// Like [`put_record`](Self::put_record), but keeps the fields of the entry in `image` that the
+    /// type `V` cannot read, such as those of a newer version of your program.
+    ///
+    /// # Errors
+    /// As for `put_record`. The kept fields count towards the size of the value.
+    pub fn update_record<Q>(
+        self,
+        image: &MetadataImage,
+        topic: Option<TopicId>,
+        key: &Q,
+        value: &V,
+    ) -> Result<TableEntryRecord, TableError>
+    where
+        K: Borrow<Q>,
+        Q: Serialize + ?Sized,
+    {
+        let mut record = self.put_record(topic, key, value)?;
+        if let Some(stored) = image.tables().get(self.name, &record.key)
+            && let Some(new) = &record.value
+            && let Some(merged) = with_unknown_fields::<V>(&stored.bytes, new)
+        {
+            let refuse = |reason| self.unwritable(&record.key, reason);
+            check_entry_size(&record.key, &merged).map_err(refuse)?;
+            record.value = Some(merged.into());
+        }
+        Ok(record)
     }
 
     /// The record that removes a key. It has no effect if the key does not exist.

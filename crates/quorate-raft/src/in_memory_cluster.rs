@@ -243,7 +243,7 @@ impl<P: RaftPayload + Clone> InMemoryCluster<P> {
     /// The Raft state machine of a running node, for appends and other inputs. The next
     /// [`step`](Self::step) executes the resulting outputs.
     pub fn raft_mut(&mut self, id: NodeId) -> Option<&mut Raft<P>> {
-        self.stored_mut(id).map(StoredRaft::raft_mut)
+        self.stored_mut(id).map(|stored| stored.raft_mut().as_mut())
     }
 
     fn deliver_input(&mut self, id: NodeId, input: RaftInput<P>) {

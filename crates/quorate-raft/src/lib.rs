@@ -208,8 +208,9 @@ pub use persistent_state::{ElectionState, LogSummary, PersistentState, Persisten
 pub use raft::Raft;
 pub use role::Role;
 pub use storage::{
-    CommittedData, MemoryRaftStorage, RaftPayload, RaftStorage, RaftStorageError, StorageIdentity,
-    StoredRaft, SurvivingLog, Survivors, SurvivorsError, migrate_storage,
+    CommittedData, ForeignMessage, LocalRaft, MemoryRaftStorage, RaftPayload, RaftStorage,
+    RaftStorageError, StorageIdentity, StoredRaft, SurvivingLog, Survivors, SurvivorsError,
+    migrate_storage,
 };
 
 /// Runs the code in the README and the documentation as doctests.

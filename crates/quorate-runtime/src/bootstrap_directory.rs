@@ -16,7 +16,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_node::bootstrap::{
-    ClusterBootstrap, DirectoryState, Discovery, InitialVoters, NodeStatus, StartMode,
+    BootstrapPermission, ClusterBootstrap, DirectoryState, Discovery, InitialVoters, NodeStatus,
+    StartMode,
 };
 use quorate_node::io::{Address, Now};
 use quorate_storage::vfs::Vfs;
@@ -71,6 +72,8 @@ pub struct BootstrapDirectory<'a> {
     pub peers: BTreeMap<NodeId, Address>,
     /// What the node does if the directory is empty.
     pub mode: StartMode,
+    /// How an operator selects [`StartMode::BootstrapOrJoin`], for the log of a waiting node.
+    pub bootstrap_setting: &'static str,
     /// The levels of the features that an empty directory is formatted with.
     pub features: Vec<(String, i16)>,
 }
@@ -121,8 +124,24 @@ impl BootstrapDirectory<'_> {
             // Otherwise the check of the files would report this change as damage.
             files.log.on_meta_properties_written()?;
         }
-        let new_cluster_id = (self.mode == StartMode::BootstrapOrJoin).then_some(new_cluster_id);
-        Ok((files, Discovery::new(status, new_cluster_id, now.mono)))
+        let permission = if self.may_bootstrap(&status.state) {
+            BootstrapPermission::Granted { cluster_id: new_cluster_id }
+        } else {
+            BootstrapPermission::Missing { setting: self.bootstrap_setting }
+        };
+        Ok((files, Discovery::new(status, permission, now.mono)))
+    }
+
+    fn may_bootstrap(&self, state: &DirectoryState) -> bool {
+        match self.mode {
+            StartMode::BootstrapOrJoin => true,
+            // Whoever has restored a directory has asked for a new cluster with its data.
+            StartMode::Auto => {
+                matches!(state, DirectoryState::Restored { .. })
+                    || self.peers.values().all(Address::is_loopback)
+            }
+            _ => false,
+        }
     }
 
     /// Reads the status of the node from the directory, whose log is open.

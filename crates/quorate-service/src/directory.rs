@@ -48,6 +48,7 @@ pub(crate) fn node_directory<'a, S: StateMachine>(
         cluster_id: None,
         peers: peers.to_map(),
         mode,
+        bootstrap_setting: "StartMode::BootstrapOrJoin",
         features: Vec::new(),
     })
 }

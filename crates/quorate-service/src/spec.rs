@@ -107,9 +107,10 @@ impl<S: StateMachine> ServiceSpec<S> {
     /// Starts the node on the current tokio runtime. The call returns without waiting for the other
     /// nodes.
     ///
-    /// A new service begins when all nodes are running with empty directories. Later a majority is
-    /// enough. A node that has lost its files joins the service again. Until a node knows whether
-    /// the service is new, it waits, and logs which nodes it is waiting for. A service with a
+    /// A new service begins when all nodes are running with empty directories, and the node with
+    /// the lowest id has [`StartMode::BootstrapOrJoin`]; peers that are all on loopback need no
+    /// mode. Later a majority is enough. A node that has lost its files joins the service again.
+    /// Until a node has a service, it waits, and logs what it is waiting for. A service with a
     /// single node needs [`StartMode::Standalone`].
     ///
     /// # Errors

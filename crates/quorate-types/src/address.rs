@@ -30,6 +30,12 @@ impl Address {
         Address { host: host.into(), port }
     }
 
+    /// Whether the host is `localhost` or a loopback address. No name is resolved.
+    pub fn is_loopback(&self) -> bool {
+        let is_loopback = |ip: std::net::IpAddr| ip.to_canonical().is_loopback();
+        self.host == "localhost" || self.host.parse().is_ok_and(is_loopback)
+    }
+
     /// Parses the `host:port` of a listener, with the characters that Kafka allows. The host is
     /// empty for all interfaces, and the port is 0 if the system chooses it. Brackets are optional,
     /// even for IPv6 addresses.

@@ -93,14 +93,16 @@
 //! # Three controllers with TLS, and a backup
 //!
 //! Each of the three machines runs this code with its own node id. On the first start, all three
-//! controllers must be running to bootstrap the cluster. After that, any two of them keep the
-//! cluster available. The example needs the feature `tls`.
+//! controllers must be running, and controller 1 needs the permission to bootstrap the cluster.
+//! After that, any two of them keep the cluster available. The example needs the feature `tls`.
 //!
 //! ```no_run
-//! use quorate::{ControllerSpec, NodeId};
+//! use quorate::{ControllerSpec, NodeId, StartMode};
 //!
-//! # async fn run(id: i32) -> Result<(), Box<dyn std::error::Error>> {
+//! # async fn run(id: i32, is_first_start: bool) -> Result<(), Box<dyn std::error::Error>> {
+//! let mode = if is_first_start { StartMode::BootstrapOrJoin } else { StartMode::Auto };
 //! let controller = ControllerSpec::new(NodeId(id), "data", "a:9093,b:9093,c:9093")?
+//!     .with_start_mode(mode)
 //!     .with_tls_files("controller.pem", "ca.pem")?
 //!     .start()
 //!     .await?;

@@ -4,11 +4,15 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_client::{Client, ClientError};
 use quorate_controller::ApiError;
-use quorate_controller::manager::{Manager, decode_response, encode_request, is_transient};
+use quorate_controller::manager::{
+    MAX_CALL_TIME, Manager, decode_response, encode_request, is_transient,
+};
+use quorate_protocol::extensions::{Extension, ManagerCallId};
 use quorate_protocol::messages::{CallManagerRequest, CallManagerResponse};
-use quorate_runtime::ClientSecurity;
+use quorate_runtime::{ClientSecurity, os_seeded_rng};
 use quorate_types::ErrorCode;
 
 use crate::box_future::BoxFuture;
@@ -63,9 +67,11 @@ impl<M: Manager> ManagerClient<M> {
         self
     }
 
-    /// Sets how long a call may take with all its retries; 30 seconds by default.
+    /// Sets how long a call may take with all its retries; 30 seconds by default. The timeout is at
+    /// most [`MAX_CALL_TIME`], because the controllers forget old calls.
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> ManagerClient<M> {
+        let timeout = timeout.min(MAX_CALL_TIME);
         self.inner = self.inner.reconfigure(|config| config.timeout = Some(timeout));
         self
     }
@@ -74,9 +80,9 @@ impl<M: Manager> ManagerClient<M> {
     /// committed.
     ///
     /// The request is retried while controllers are down or elect a leader, for 30 s by default.
-    /// The manager can therefore receive the request more than once. When three leaders have each
-    /// received the request and never responded, for example because the manager blocks, the call
-    /// ends early with [`ClientError::OutcomeUnknown`].
+    /// The manager can therefore receive the request more than once, but it takes effect once. When
+    /// three leaders have each received the request and never responded, for example because the
+    /// manager blocks, the call ends early with [`ClientError::OutcomeUnknown`].
     ///
     /// # Errors
     /// See [`ManagerCallError`].
@@ -86,11 +92,16 @@ impl<M: Manager> ManagerClient<M> {
     ) -> impl Future<Output = Result<M::Response, ManagerCallError>> + Send + use<'_, M> {
         // The future does not hold the request, which need not be `Sync`.
         let message = encode_request::<M>(request, self.inner.timeout);
-        async move { self.send(&message.map_err(ManagerCallError::Refused)?).await }
+        async move { self.send(message.map_err(ManagerCallError::Refused)?).await }
     }
 
-    async fn send(&self, message: &CallManagerRequest) -> Result<M::Response, ManagerCallError> {
-        let response = send_with_retries(&self.inner.client, message).await?;
+    async fn send(&self, mut message: CallManagerRequest) -> Result<M::Response, ManagerCallError> {
+        let call = CallInFlight::begin();
+        call.0.add_to(&mut message.unknown_tags);
+        let response = send_with_retries(&self.inner.client, &message).await?;
+        if ManagerCallId::find_in(&response.unknown_tags).is_some() {
+            return Err(ManagerCallError::AlreadyApplied);
+        }
 
         let code = response.error_code;
         decode_response::<M>(response).map_err(|error| match code {
@@ -100,6 +111,32 @@ impl<M: Manager> ManagerClient<M> {
             }
             _ => ManagerCallError::Refused(error),
         })
+    }
+}
+
+/// The ids without a call in flight. All clients of a process share them, so that a program that
+/// creates a client for each call does not push other programs' ids out of the controllers' table.
+static IDLE_IDS: Mutex<Vec<ManagerCallId>> = Mutex::new(Vec::new());
+
+/// Reserves an id for one call. If concurrent calls shared an id, a call that another one has
+/// overtaken would count as a retry.
+struct CallInFlight(ManagerCallId);
+
+impl CallInFlight {
+    fn begin() -> CallInFlight {
+        let idle = IDLE_IDS.lock().pop();
+        let mut id = idle.unwrap_or_else(|| ManagerCallId {
+            client_id: os_seeded_rng().uuid(),
+            ..Default::default()
+        });
+        id.sequence += 1;
+        CallInFlight(id)
+    }
+}
+
+impl Drop for CallInFlight {
+    fn drop(&mut self) {
+        IDLE_IDS.lock().push(self.0.clone());
     }
 }
 
@@ -130,10 +167,14 @@ impl<M> fmt::Debug for ManagerClient<M> {
 #[non_exhaustive]
 pub enum ManagerCallError {
     /// The manager or its controller has refused the request, or the request could not be encoded.
-    /// This attempt has changed nothing, but an earlier attempt whose response was lost may have
-    /// taken effect.
+    /// This attempt has changed nothing. If an earlier attempt had, the error would be
+    /// [`AlreadyApplied`](Self::AlreadyApplied), unless the controller is of version 0.1.
     #[error("{0}")]
     Refused(ApiError),
+    /// The request has taken effect, but its response was lost. The manager would have changed the
+    /// metadata again or has refused the retry, so read the result instead of repeating the call.
+    #[error("the request was already applied, but its response was lost; do not repeat it")]
+    AlreadyApplied,
     /// Controllers responded, but none could handle the request in time. The request may have taken
     /// effect.
     #[error(

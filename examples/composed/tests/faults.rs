@@ -210,7 +210,8 @@ impl FaultTest {
             5 => controllers.crash(leader),
             6 => VOTERS.into_iter().for_each(|node| controllers.crash(node)),
             7 => {
-                let restarted = BrokerNode::start(NodeId(broker), "ssd", now, &mut self.rng);
+                let disk = self.cluster.brokers[&broker].broker.lifecycle().config().directories[0];
+                let restarted = BrokerNode::start(NodeId(broker), "ssd", disk, now, &mut self.rng);
                 self.cluster.brokers.insert(broker, restarted);
             }
             8 => {

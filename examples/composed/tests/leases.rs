@@ -41,7 +41,7 @@ impl WorkerTest {
         let clock = move || MonoTime::ZERO + Duration::from_millis(millis.load(Ordering::Relaxed));
 
         let incarnation = IncarnationId(Rng::new(1).uuid());
-        let lifecycle = LifecycleConfig::new(NodeId(WORKER), CLUSTER_ID, incarnation);
+        let lifecycle = LifecycleConfig::new(NodeId(WORKER), CLUSTER_ID, incarnation, Vec::new());
         let mut config = WorkerConfig::default();
         config.labels.insert("disk".into(), "ssd".into());
         let mut worker = Broker::for_worker(lifecycle, Default::default(), config, Arc::new(clock));

@@ -248,7 +248,13 @@ impl RaftNode {
         let inputs = iter::from_fn(|| self.next_input().transpose()).take(waiting);
         for input in inputs.collect::<Result<Vec<_>>>()? {
             let now = self.now();
-            self.stored.raft_mut().handle(now, input);
+            match input {
+                // Both ends of a connection have the cluster id that the transport has checked.
+                RaftInput::Request { .. } | RaftInput::Response { .. } => {
+                    self.stored.receive(now, self.transport.cluster_id(), input)?
+                }
+                _ => self.stored.handle(now, input),
+            }
             self.run_outputs(&mut observe)?;
         }
 

@@ -80,6 +80,11 @@ impl Transport {
         Transport { cluster_id: cluster_id.to_owned(), idle: Arc::default() }
     }
 
+    /// The cluster with whose nodes this transport exchanges messages.
+    pub fn cluster_id(&self) -> &str {
+        &self.cluster_id
+    }
+
     /// Sends a request, and waits for its response.
     pub async fn call(self, address: String, message: Message, timeout: Duration) -> Result<Bytes> {
         let exchange = async {

@@ -54,8 +54,9 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
 
     // Empty directories can also mean lost disks. A new cluster would then deny that any tenant
     // exists.
-    if !options.bootstrap && !options.standalone {
-        spec = spec.with_start_mode(StartMode::JoinOnly);
+    if !options.standalone {
+        let mode = if options.bootstrap { StartMode::BootstrapOrJoin } else { StartMode::JoinOnly };
+        spec = spec.with_start_mode(mode);
     }
     if let Some(id) = &cluster.cluster_id {
         spec = spec.with_cluster_id(id);

@@ -30,9 +30,9 @@ fn rollback_loses_owner(ignores_level: bool) -> bool {
 }
 
 #[test]
-fn a_rollback_loses_a_field_only_if_it_is_written_before_its_level() {
+fn a_rollback_loses_no_field_even_if_it_is_written_before_its_level() {
     assert!(!rollback_loses_owner(false));
-    assert!(rollback_loses_owner(true));
+    assert!(!rollback_loses_owner(true));
 }
 
 #[test]

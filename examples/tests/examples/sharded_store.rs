@@ -70,7 +70,10 @@ fn a_store_is_removed_with_its_entry_after_its_workers_have_deleted_it() {
 
     cluster.run_workers();
     cluster.advance_time(Duration::from_secs(1));
-    assert!(cluster.image().topics().is_empty() && cluster.image().tables().is_empty());
+    assert!(
+        cluster.image().topics().is_empty()
+            && cluster.image().tables().iter().all(|(key, _)| &*key.table == "quorate:calls")
+    );
 
     // A late retry of the deletion spares the next store of that name.
     cluster.call(&Request::Create { name: "users".into(), shards: 4 }).unwrap();

@@ -84,7 +84,8 @@ async fn run_role(role: Role) -> anyhow::Result<()> {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     match role {
         Role::Controller { id, directory, controllers, session_ms, bind } => {
-            let mut spec = ControllerSpec::new(NodeId(id), directory, &controllers)?;
+            let mut spec = ControllerSpec::new(NodeId(id), directory, &controllers)?
+                .with_start_mode(quorate::StartMode::BootstrapOrJoin);
             if let Some(address) = bind {
                 spec = spec.with_socket(TcpListener::bind(address)?);
             }

@@ -21,6 +21,7 @@ final class ControllerSettings {
         });
         settings.putIfAbsent("log.dirs", config.metadataLogDir());
 
+        useKafkasDefaults(settings);
         setPorts(settings, ports);
         replacePrincipalBuilder(settings);
         replaceCredentialsAuthorizer(settings);
@@ -38,6 +39,12 @@ final class ControllerSettings {
             return list.stream().map(String::valueOf).collect(Collectors.joining(","));
         }
         return value.toString();
+    }
+
+    /** A new cluster of quorate has safer defaults, and the tests expect Kafka's. */
+    private static void useKafkasDefaults(Properties settings) {
+        settings.putIfAbsent("default.replication.factor", "1");
+        settings.putIfAbsent("min.insync.replicas", "1");
     }
 
     /** Tests write port 0, and ask the controller's objects for the real one. */

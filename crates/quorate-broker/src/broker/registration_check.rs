@@ -80,7 +80,8 @@ mod tests {
     fn a_missing_address_is_sent_in_every_heartbeat_and_logged_once() {
         let mut log = TestMetadataLog::new();
         log.add_broker(1);
-        let mut config = LifecycleConfig::new(NodeId(1), "cluster", IncarnationId(Uuid::ZERO));
+        let mut config =
+            LifecycleConfig::new(NodeId(1), "cluster", IncarnationId(Uuid::ZERO), Vec::new());
         let mut check = RegistrationCheck::default();
 
         for (address, warns) in [(None, false), (Some("here:1"), true), (Some("here:1"), false)] {

@@ -8,7 +8,7 @@ use quorate_metadata::{Features, ProgramLevels, RegisteredListener};
 use quorate_protocol::extensions::{BrokerLabels, Extension, WorkerRegistration};
 use quorate_protocol::messages::BrokerRegistrationRequest;
 use quorate_protocol::records::Feature;
-use quorate_types::{BrokerEpoch, DirectoryId, IncarnationId, NodeId, Uuid, VersionRange};
+use quorate_types::{BrokerEpoch, DirectoryId, IncarnationId, NodeId, VersionRange};
 
 /// The configuration of the lifecycle.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,9 +48,8 @@ pub struct LifecycleConfig {
     /// The ids of the log directories that were online at the start. A controller requires at least
     /// one id, and the ids must be unique in the cluster and survive restarts.
     ///
-    /// The default is one id that is derived from the node id. If your broker stores replicas on
-    /// disks, keep a random id on each disk instead, so that the controller notices a replaced
-    /// disk.
+    /// Draw a random id for each disk, and store it on that disk. The controller then notices a
+    /// replaced disk, and does not elect its empty replicas.
     pub directories: Vec<DirectoryId>,
     /// The epoch of the previous process after a clean shutdown. See
     /// [`clean_shutdown`](crate::clean_shutdown).
@@ -75,11 +74,16 @@ pub struct LifecycleConfig {
 
 impl LifecycleConfig {
     /// Creates a configuration that a controller accepts as it is. The broker uses Kafka's default
-    /// intervals, supports [all of Kafka's features](Features::supported) and users' tables, and
-    /// has one [log directory](Self::directories).
+    /// intervals, supports [all of Kafka's features](Features::supported) and users' tables.
+    /// See [`directories`](Self::directories) for their ids; a worker has none.
     ///
     /// Add [`listeners`](Self::listeners) if clients or other brokers need to find this broker.
-    pub fn new(broker: NodeId, cluster_id: &str, incarnation: IncarnationId) -> LifecycleConfig {
+    pub fn new(
+        broker: NodeId,
+        cluster_id: &str,
+        incarnation: IncarnationId,
+        directories: Vec<DirectoryId>,
+    ) -> LifecycleConfig {
         let mut features = Features::supported();
         features.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
 
@@ -95,7 +99,7 @@ impl LifecycleConfig {
             has_own_controller: false,
             labels: BTreeMap::new(),
             weight: None,
-            directories: vec![default_directory(broker)],
+            directories,
             previous_broker_epoch: None,
             closed_replicas: Default::default(),
             heartbeat_interval: Duration::from_millis(2000),
@@ -152,11 +156,4 @@ impl LifecycleConfig {
             ..Default::default()
         }
     }
-}
-
-/// A directory id that differs between brokers, but not between the processes of one broker.
-fn default_directory(broker: NodeId) -> DirectoryId {
-    let mut bytes = *b"quorate-dir-\0\0\0\0";
-    bytes[12..].copy_from_slice(&broker.0.to_be_bytes());
-    DirectoryId(Uuid::from_bytes(bytes))
 }

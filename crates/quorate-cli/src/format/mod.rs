@@ -95,6 +95,16 @@ impl Format {
             return Ok(true);
         }
 
+        // A broker's replicas would be in /tmp also if its metadata is elsewhere.
+        let has_data_directory = settings.is_set("log.dirs") || settings.is_set("log.dir");
+        let has_controller_directory = !node.is_broker && settings.is_set("metadata.log.dir");
+        if !has_data_directory && !has_controller_directory {
+            bail!(
+                "log.dirs is not set, and the default, /tmp/kafka-logs, would lose the node's \
+                 data; set log.dirs to a directory on a persistent disk"
+            );
+        }
+
         for dir in unformatted {
             let is_metadata = *dir == node.metadata_log_dir;
             let initial_voters = voters.clone().filter(|_| is_metadata);

@@ -40,9 +40,11 @@ use crate::settings_source;
 /// With a configuration file, format the controller's directories first (`quorate format`).
 ///
 /// Without a file, the settings come from the environment variables KAFKA_* and CLUSTER_ID, as in
-/// the container image apache/kafka. The controllers in KAFKA_CONTROLLER_QUORUM_VOTERS bootstrap a
-/// dynamic quorum once all of them are running with empty directories. If the cluster already
-/// exists, a controller with an empty directory replaces the voter that has the same id.
+/// the container image apache/kafka. For a new cluster, start the controller with the lowest id
+/// once with KAFKA_QUORATE_BOOTSTRAP_ENABLE=true. The controllers in KAFKA_CONTROLLER_QUORUM_VOTERS
+/// then bootstrap a dynamic quorum once all of them are running with empty directories. If the
+/// cluster already exists, a controller with an empty directory replaces the voter that has the
+/// same id.
 ///
 /// SIGTERM or Ctrl-C shuts the controller down gracefully: it transfers the leadership and stops
 /// within a second. SIGHUP reloads certificates. The controller logs to stderr, one line per event;

@@ -35,7 +35,7 @@ fn the_steps_of_the_guides_work_at_the_controllers() {
         let (code, out, errors) = cluster.run(&Vec::from_iter(command.split(' ')));
         (code.unwrap(), Vec::from_iter((out + &errors).split_whitespace()).join(" "))
     };
-    for command in ["topics create t", "features finalize 1 --feature kraft.version"] {
+    for command in ["topics create t -r 1", "features finalize 1 --feature kraft.version"] {
         assert!(wait_until(|| run(command).0 == 0), "{:?}", run(command));
     }
 

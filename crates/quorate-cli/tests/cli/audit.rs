@@ -43,7 +43,10 @@ fn connect(cluster: &ProcessCluster, id: usize) -> Connection {
 #[test]
 fn deletions_through_a_broker_are_logged_and_protected_topics_stay() {
     let mut cluster = ProcessCluster::new(false);
-    add_settings(&cluster, "quorate.protected.topics=orders|prod-.*\n");
+    add_settings(
+        &cluster,
+        "quorate.protected.topics=orders|prod-.*\ndefault.replication.factor=1\n",
+    );
     (1..=3).for_each(|id| cluster.start(id));
     assert!(cluster.process(1).wait_for_log("expression orders|prod-.* cannot be deleted"));
     let runtime = tokio::runtime::Runtime::new().unwrap();

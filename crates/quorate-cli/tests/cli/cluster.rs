@@ -167,7 +167,7 @@ fn topics_are_managed_through_a_broker() {
         (output.status.code(), text(output.stdout), text(output.stderr))
     };
     // Rejected until the broker is unfenced.
-    let create = ["create", "orders", "audit", "-p", "3", "-c", "retention.ms=1000"];
+    let create = ["create", "orders", "audit", "-p", "3", "-r", "1", "-c", "retention.ms=1000"];
     let until = Instant::now() + Duration::from_secs(20);
     let mut created = topics(&create);
     while created.0 != Some(0) && Instant::now() < until {
@@ -176,9 +176,9 @@ fn topics_are_managed_through_a_broker() {
     assert_eq!(created.0, Some(0), "{created:?}\n{}", cluster.logs());
     assert_eq!(created.1, "orders created\naudit created\n");
     assert!(topics(&create).2.contains("TOPIC_ALREADY_EXISTS"));
-    assert_eq!(topics(&["create", "orders", "--if-not-exists"]).0, Some(0));
+    assert_eq!(topics(&["create", "orders", "-r", "1", "--if-not-exists"]).0, Some(0));
     // The default number of partitions is an override on the command line.
-    assert_eq!(topics(&["create", "by-default", "--validate-only"]).0, Some(0));
+    assert_eq!(topics(&["create", "by-default", "-r", "1", "--validate-only"]).0, Some(0));
 
     let wait_for_topics = |names: &[&str]| {
         let until = Instant::now() + Duration::from_secs(20);

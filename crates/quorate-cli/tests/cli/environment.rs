@@ -14,6 +14,7 @@ use serde_json::Value;
 use crate::process::{Process, TIMEOUT, free_port, wait_until};
 use crate::process_cluster::{CLUSTER_ID, ProcessCluster, controller_properties};
 
+const BOOTSTRAP: &str = "KAFKA_QUORATE_BOOTSTRAP_ENABLE";
 const STAYS_OBSERVER: &str = "stays an observer; `quorate quorum add` makes it a voter";
 
 /// The variables and directories of the controllers 1, 2 and 3.
@@ -32,7 +33,7 @@ impl Containers {
         self.directory.join(format!("data-{id}"))
     }
 
-    /// The binary with the variables of a controller, and no others.
+    /// The binary with the variables of a controller's first start, and no others.
     pub fn command(&self, id: usize, arguments: &[&str]) -> Command {
         let voters: Vec<String> =
             (1..).zip(&self.ports).map(|(id, port)| format!("{id}@localhost:{port}")).collect();
@@ -41,6 +42,7 @@ impl Containers {
             .args(arguments)
             .env_clear()
             .env("CLUSTER_ID", CLUSTER_ID)
+            .env(BOOTSTRAP, "true")
             .env("KAFKA_PROCESS_ROLES", "controller")
             .env("KAFKA_NODE_ID", id.to_string())
             .env("KAFKA_CONTROLLER_LISTENER_NAMES", "CONTROLLER")
@@ -309,16 +311,14 @@ fn two_empty_disks_bootstrap_no_cluster_and_a_recovery_from_the_third_is_joined(
 }
 
 #[test]
-fn without_bootstrapping_one_empty_disk_joins_and_three_wait_for_a_restore() {
+fn by_default_one_empty_disk_joins_and_three_wait_for_a_restore() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = Containers::new(&directory);
-    let join = |id| {
-        let mut command = cluster.command(id, &["start"]);
-        cluster.spawn(id, command.env("KAFKA_QUORATE_BOOTSTRAP_ENABLE", "false"))
-    };
+    let join = |id| cluster.spawn(id, cluster.command(id, &["start"]).env_remove(BOOTSTRAP));
 
-    let [first, _second, _third] = [1, 2, 3].map(join);
+    let [first, _second, third] = [1, 2, 3].map(join);
     assert_logs(&first, "restore a backup");
+    assert_logs(&third, &format!("start node 1 once with {BOOTSTRAP}=true"));
     cluster.wait_for_health(1, 1, &["restore a backup"]);
 
     drop(first);
@@ -526,4 +526,15 @@ fn log_lines_have_a_priority_only_if_stderr_is_the_journal() {
         let priorities = log.lines().filter(|line| line.starts_with('<')).map(|line| &line[..3]);
         assert_eq!((log.lines().count(), Vec::from_iter(priorities)), (2, expected), "{log}");
     }
+}
+
+#[test]
+fn without_a_cluster_id_the_permission_begins_no_cluster() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Containers::new(&directory);
+    let [first, _second, _third] = [1, 2, 3].map(|id| {
+        let mut command = cluster.command(id, &["start"]);
+        cluster.spawn(id, command.env_remove("CLUSTER_ID"))
+    });
+    assert_logs(&first, "give all nodes the same CLUSTER_ID");
 }

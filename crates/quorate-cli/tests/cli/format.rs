@@ -234,3 +234,20 @@ fn random_uuids_differ() {
     assert_eq!(one.len(), 23);
     assert_ne!(one, other);
 }
+
+#[test]
+fn a_file_without_a_log_directory_is_refused() {
+    let directory = directory_with_config(DYNAMIC_QUORUM);
+    let file = directory.path().join("c.properties");
+    let controller = fs::read_to_string(&file).unwrap().replace("log.dirs=one,two", "");
+    let combined = controller
+        .replace("=controller", "=broker,controller")
+        .replace("listeners=", "metadata.log.dir=one\nlisteners=PLAINTEXT://localhost:29092,");
+
+    for settings in [controller, combined] {
+        fs::write(&file, settings).unwrap();
+        let (code, text) = run_format(directory.path(), &["--standalone"]);
+        assert_eq!(code, Some(1), "{text}");
+        assert!(text.contains("set log.dirs"), "{text}");
+    }
+}

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_config::MIN_INSYNC_REPLICAS;
+use quorate_config::{MIN_INSYNC_REPLICAS, java};
 use quorate_engine::EarlyReturn;
 use quorate_metadata::{ConfigKind, ConfigResource, Features, MetadataImage, MetadataVersion};
 use quorate_protocol::messages::update_features::{
@@ -231,8 +231,41 @@ fn check_feature_update(
             "{name} could not be set to {level} because it depends on metadata.version level {}",
             needed.level()
         )),
+        _ if name == Features::ELR && current == 0 && level > 0 => {
+            check_min_isr_is_chosen(controller, image).or_else(|reason| reject(&reason))
+        }
         _ => Ok(()),
     }
+}
+
+/// With ELR, one stored minimum ISR replaces the values of all brokers. The controller cannot read
+/// their files, so a guess could lower the minimum that protects their records.
+fn check_min_isr_is_chosen(
+    controller: &QuorumController,
+    image: &MetadataImage,
+) -> Result<(), String> {
+    let configs = image.configs();
+    let of_controller = controller.config().static_configs.get(MIN_INSYNC_REPLICAS);
+    let chosen = configs.cluster_config(MIN_INSYNC_REPLICAS).or(of_controller.map(String::as_str));
+    let Some(chosen) = chosen else {
+        return Err(format!(
+            "ELR replaces the {MIN_INSYNC_REPLICAS} of all brokers by one value. Choose it first, \
+             for example with `quorate configs --cluster --set {MIN_INSYNC_REPLICAS}=2`."
+        ));
+    };
+
+    for broker in configs.resources_of(ConfigKind::BROKER) {
+        if let Some(own) = configs.get(broker, MIN_INSYNC_REPLICAS)
+            && java::parse_int(own) > java::parse_int(chosen)
+        {
+            return Err(format!(
+                "ELR would lower the {MIN_INSYNC_REPLICAS} of broker {} from {own} to {chosen}. \
+                 Raise the cluster's value, or delete the broker's.",
+                broker.name
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// The error of a rejected update, with Kafka's message.

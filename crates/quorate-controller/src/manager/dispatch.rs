@@ -6,12 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_engine::EarlyReturn;
 use quorate_metadata::authorizer::Principal;
+use quorate_protocol::extensions::{Extension, ManagerCallId};
 use quorate_protocol::messages::{CallManagerRequest, CallManagerResponse};
 use quorate_types::{ErrorCode, catch_panic};
 
+use super::applied_calls::Call;
 use super::messages::check_payload_size;
 use super::{RawManager, Tx};
 use crate::error::policy_error;
+use crate::features::{TablesDisabled, check_tables_enabled};
 use crate::quorum_controller::Proposal;
 use crate::{ApiError, QuorumController};
 
@@ -43,12 +46,27 @@ pub(crate) fn handle_call(
     request: &CallManagerRequest,
     principal: &Principal,
 ) -> CallManagerResponse {
+    let id = ManagerCallId::find_in(&request.unknown_tags);
+    let call = id.as_ref().map(Call::new);
+    let is_retry = call.as_ref().is_some_and(|call| call.is_applied(proposal.state()));
+
     let called = catch_panic(|| call_manager(controller, proposal, &request.payload, principal));
-    let result = called.unwrap_or_else(|panic| {
+    let mut result = called.unwrap_or_else(|panic| {
         let message = format!("the manager {}", panic.summary());
         proposal.report_panic(panic);
         Err(ApiError::new(ErrorCode::UnknownServerError, message))
     });
+
+    // No response is stored, so a retry gets one only if the manager recognizes the retry too.
+    let has_changes = !proposal.records().is_empty();
+    if let Some(id) = id.filter(|_| is_retry && (has_changes || result.is_err())) {
+        proposal.set_dry_run();
+        return already_applied_response(&id);
+    }
+    if let Some(call) = call.filter(|_| has_changes) {
+        result =
+            result.and_then(|payload| store_call(controller, proposal, &call).map(|()| payload));
+    }
 
     match result {
         Ok(payload) => CallManagerResponse { payload, ..Default::default() },
@@ -61,6 +79,37 @@ pub(crate) fn handle_call(
             let error_message = message.and_then(|message| ApiError::new(code, message).message);
             CallManagerResponse { error_code: code, error_message, ..Default::default() }
         }
+    }
+}
+
+fn already_applied_response(id: &ManagerCallId) -> CallManagerResponse {
+    let mut response = CallManagerResponse {
+        error_code: ErrorCode::DuplicateSequenceNumber,
+        error_message: Some(
+            "the request was already applied, but its response was lost".to_owned(),
+        ),
+        ..Default::default()
+    };
+    // The field tells this error from one of the manager with the same code.
+    id.add_to(&mut response.unknown_tags);
+    response
+}
+
+fn store_call(
+    controller: &QuorumController,
+    proposal: &mut Proposal<'_>,
+    call: &Call,
+) -> Result<(), ApiError> {
+    match check_tables_enabled(controller, proposal) {
+        // A proposal that has failed remembers why, and the engine reports that reason.
+        Ok(()) => call.store(proposal).map_err(|_| ErrorCode::PolicyViolation.into()),
+        // A new cluster has tables as soon as its voters have registered, and clients wait for
+        // that.
+        Err(reason @ TablesDisabled::NotFinalized) if proposal.state().has_safe_defaults() => {
+            Err(reason.into())
+        }
+        // A manager that only changes topics can run beside Kafka's nodes, which allow no tables.
+        Err(_) => Ok(()),
     }
 }
 

@@ -51,8 +51,11 @@
 //! - **A request is one batch.** Its changes are committed together, before the response is sent. A
 //!   request without changes writes nothing. For a larger change, record the intention, and carry
 //!   it out in [`tick`](Manager::tick).
-//! - **Requests must be idempotent,** because a client cannot know what a controller did before it
-//!   failed. So the second run of a request must do no harm, and should respond like the first.
+//! - **A request with a [`ManagerCallId`](quorate_protocol::extensions::ManagerCallId) takes effect
+//!   once.** `ManagerClient` adds that id. A retry runs again, and its response is sent if it
+//!   succeeds and changes nothing. Otherwise it is discarded, and fails with
+//!   `DUPLICATE_SEQUENCE_NUMBER`. A client of your own adds the id too, or sends only idempotent
+//!   requests.
 //! - **A manager must not block.** It runs on the thread that handles heartbeats and Raft. For
 //!   outside work, follow the published metadata, and remove the entry when the work is done.
 //! - **There are no hooks in the controller's own commands,** since a panic in a hook would stop
@@ -75,6 +78,7 @@
 //! | a request or a response of more than [`MAX_PAYLOAD_BYTES`] | `MESSAGE_TOO_LARGE` |
 //! | the request cannot be decoded | `INVALID_REQUEST` |
 
+pub(crate) mod applied_calls;
 mod dispatch;
 #[cfg(feature = "test-util")]
 mod harness;
@@ -89,6 +93,7 @@ use bytes::Bytes;
 use serde_core::Serialize;
 use serde_core::de::DeserializeOwned;
 
+pub use self::applied_calls::MAX_CALL_TIME;
 pub(crate) use self::dispatch::{InstalledManager, MIN_TICK_INTERVAL, handle_call, run_tick};
 #[cfg(feature = "test-util")]
 pub use self::harness::ManagerHarness;

@@ -177,6 +177,9 @@ impl Tx<'_> {
     /// attached to that topic; to detach the entry, remove it first. No record is written if
     /// nothing changes.
     ///
+    /// The entry keeps its stored fields that the type `V` cannot read, because a newer version of
+    /// your program may have written them. To drop those fields, [`remove`](Self::remove) it first.
+    ///
     /// # Errors
     /// If the entry cannot be encoded or is too large, or the cluster has not enabled tables.
     pub fn put<K, V, Q>(&mut self, table: Table<K, V>, key: &Q, value: &V) -> Result<(), ApiError>
@@ -185,7 +188,7 @@ impl Tx<'_> {
         V: Serialize + DeserializeOwned,
         Q: Serialize + ?Sized,
     {
-        let mut record = table.put_record(None, key, value)?;
+        let mut record = table.update_record(self.image(), None, key, value)?;
 
         // A detached entry would outlive its topic, and make the next create look like a retry.
         let current = self.image().tables().get(&record.table, &record.key);
@@ -215,7 +218,7 @@ impl Tx<'_> {
             let message = format!("There is no topic with the id {topic}.");
             return Err(ApiError::new(ErrorCode::UnknownTopicId, message));
         }
-        self.write_entry(table.put_record(Some(topic), key, value)?)
+        self.write_entry(table.update_record(self.image(), Some(topic), key, value)?)
     }
 
     /// Removes a key. No record is written if the key does not exist.

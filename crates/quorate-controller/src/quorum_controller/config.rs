@@ -43,8 +43,14 @@ pub struct ControllerConfig {
     pub bootstrap_records: Option<Vec<VersionedRecord>>,
     /// `num.partitions`: the number of partitions of a new topic whose request names none.
     pub num_partitions: i32,
-    /// `default.replication.factor`: the number of replicas of such a topic.
+    /// `default.replication.factor`: the number of replicas of such a topic. The default, −1, means
+    /// three in a cluster with [safe defaults](quorate_metadata::MetadataImage::has_safe_defaults),
+    /// and one in other clusters.
     pub default_replication_factor: i16,
+    /// `quorate.create.partitions.enable`: whether Kafka's request CreatePartitions is allowed
+    /// although no node has a Kafka listener. More partitions change the partition of most keys, so
+    /// a store would no longer find them.
+    pub create_partitions_enable: bool,
     /// `delete.topic.enable`: whether topics can be deleted.
     pub delete_topic_enable: bool,
     /// `quorate.protected.topics`: the topics that must not be deleted.
@@ -126,7 +132,8 @@ impl ControllerConfig {
             supported_features: Features::supported(),
             bootstrap_records: None,
             num_partitions: 1,
-            default_replication_factor: 1,
+            default_replication_factor: -1,
+            create_partitions_enable: false,
             delete_topic_enable: true,
             protected_topics: None,
             shards_enable: false,

@@ -433,6 +433,7 @@ impl CommandHandler for QuorumController {
             MetadataRecord::RemoveDelegationToken(record) => {
                 token_secrets.remove_token(&record.token_id);
             }
+            MetadataRecord::TableEntry(record) => soft.applied_calls.on_entry_appended(record, now),
             _ => {}
         }
     }

@@ -6,6 +6,7 @@ use quorate_types::MonoTime;
 use crate::balancer::BalancerState;
 use crate::client_quotas::ControllerMutationQuotaManager;
 use crate::delegation_tokens::TokenIdsBySecret;
+use crate::manager::applied_calls::AppliedCalls;
 use crate::manager::leader_state::UserLeaderState;
 use crate::{ControllerConfig, ManagerState};
 
@@ -22,6 +23,7 @@ pub struct ControllerSoftState {
     /// The balancer.
     pub balancer: BalancerState,
     pub(crate) user_state: UserLeaderState,
+    pub(crate) applied_calls: AppliedCalls,
 }
 
 impl ControllerSoftState {
@@ -40,6 +42,7 @@ impl ControllerSoftState {
             ),
             balancer: BalancerState::default(),
             user_state: UserLeaderState::new(now),
+            applied_calls: AppliedCalls::from_image(image, now),
         }
     }
 }

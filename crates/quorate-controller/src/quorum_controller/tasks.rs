@@ -6,6 +6,7 @@ use quorate_engine::EarlyReturn;
 use quorate_protocol::records::NoOpRecord;
 
 use super::Proposal;
+use crate::manager::applied_calls;
 use crate::records::version_0_record;
 use crate::{ControllerConfig, QuorumController, balancer, delegation_tokens, features, manager};
 
@@ -35,6 +36,8 @@ pub enum ControllerTask {
     Balance,
     /// Finalizes the feature for tables as soon as all nodes support it.
     EnableTables,
+    /// Forgets the calls of a manager that no client retries any more.
+    ExpireManagerCalls,
 }
 
 /// The tasks of the cluster and replication managers, each with the delay of its first run.
@@ -58,6 +61,7 @@ pub(super) fn first_runs(config: &ControllerConfig) -> Vec<(ControllerTask, Dura
 
     if let Some(manager) = &config.plugins.manager {
         tasks.push((ControllerTask::ManagerTick, manager.tick_interval));
+        tasks.push((ControllerTask::ExpireManagerCalls, applied_calls::EXPIRY_INTERVAL));
     }
     if let Some(interval) = config.no_op_interval() {
         tasks.push((ControllerTask::WriteNoOp, interval));
@@ -100,6 +104,11 @@ pub(super) fn run(
         }
 
         ControllerTask::ManagerTick => manager::run_tick(controller, proposal),
+
+        ControllerTask::ExpireManagerCalls => {
+            let has_more = applied_calls::expire_calls(proposal)?;
+            Ok(Some(if has_more { TASK_CONTINUE_DELAY } else { applied_calls::EXPIRY_INTERVAL }))
+        }
 
         ControllerTask::ExpireDelegationTokens => {
             // One sweep removes a limited number of tokens. If more may have expired, continue

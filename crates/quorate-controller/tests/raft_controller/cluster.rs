@@ -235,7 +235,7 @@ impl Cluster {
     fn deliver(&mut self, id: NodeId, message: Message) -> Checked {
         let Some(mut node) = self.nodes.remove(&id) else { return Ok(()) };
         match message {
-            Message::Raft(input) => node.raft.raft_mut().handle(self.now, input),
+            Message::Raft(input) => node.raft.raft_mut().as_mut().handle(self.now, input),
             Message::Registration(request) => {
                 node.controller.submit(ControllerCommand::new(request, self.now), None)
             }

@@ -410,7 +410,12 @@ fn removals_at_start(
     active: NodeId,
     partition: PartitionId,
 ) -> Vec<RemovalReason> {
-    let config = LifecycleConfig::new(NodeId(12), &cluster.id, IncarnationId(cluster.rng.uuid()));
+    let config = LifecycleConfig::new(
+        NodeId(12),
+        &cluster.id,
+        IncarnationId(cluster.rng.uuid()),
+        vec![quorate_types::DirectoryId(cluster.rng.uuid())],
+    );
     let directories = ReplicaStorageConfig::new(vec![(config.directories[0], "memory".into())]);
     let mut broker = Broker::new(config, Default::default(), directories);
     let mut loader = Loader::new(Default::default());

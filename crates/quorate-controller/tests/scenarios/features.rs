@@ -93,6 +93,7 @@ fn elr_can_be_enabled_together_with_its_metadata_version() {
     const ELR: &str = "eligible.leader.replicas.version";
     let mut cluster = TestController::at_metadata_version(22);
     assert_eq!(update_feature(&mut cluster, ELR, 1, UPGRADE), ErrorCode::InvalidUpdateVersion);
+    assert_eq!(cluster.alter_configs((4, ""), &[(0, "min.insync.replicas", Some("2"))]), NoError);
     let both = [(ELR, 1, UPGRADE), ("metadata.version", 23, UPGRADE)];
     assert_eq!(update_features(&mut cluster, &both).error_code, NoError);
     assert!(cluster.image().features().is_elr_enabled());
@@ -100,7 +101,10 @@ fn elr_can_be_enabled_together_with_its_metadata_version() {
 
 #[test]
 fn enabling_elr_sets_min_insync_replicas_for_the_cluster() {
-    let mut cluster = TestController::at_metadata_version(25);
+    let mut cluster = TestController::with_config(|config| {
+        config.bootstrap_records = Some(bootstrap_records(MetadataVersion(25)));
+        config.static_configs.insert("min.insync.replicas".to_owned(), "2".to_owned());
+    });
     cluster.start_brokers(2);
     let changes = [(0, "min.insync.replicas", Some("2"))];
     assert_eq!(cluster.alter_configs((4, "1"), &changes), NoError);
@@ -111,7 +115,7 @@ fn enabling_elr_sets_min_insync_replicas_for_the_cluster() {
     assert_eq!(records, ["ConfigRecord", "ConfigRecord", "FeatureLevelRecord"]);
     let broker = quorate_metadata::ConfigResource::new(quorate_metadata::ConfigKind::BROKER, "1");
     assert_eq!(cluster.image().configs().get(&broker, "min.insync.replicas"), None);
-    assert_eq!(cluster.image().configs().cluster_config("min.insync.replicas"), Some("1"));
+    assert_eq!(cluster.image().configs().cluster_config("min.insync.replicas"), Some("2"));
 }
 
 #[test]
@@ -447,4 +451,27 @@ fn tables_ignore_an_observer_and_the_previous_process_of_the_active_controller()
     let tables = features.iter_mut().find(|feature| feature.name == Features::TABLES);
     tables.unwrap().max_supported_version = 0;
     assert_eq!(register_controller(&mut cluster, 0, features), ErrorCode::UnsupportedVersion);
+}
+
+#[test]
+fn elr_is_enabled_only_with_a_chosen_minimum_that_lowers_no_broker() {
+    let mut cluster = TestController::without_elr(1);
+    let set = |cluster: &mut TestController, broker, value| {
+        let error = cluster.alter_configs((4, broker), &[(0, "min.insync.replicas", Some(value))]);
+        assert_eq!(error, ErrorCode::None);
+    };
+    let enable = |cluster: &mut TestController| {
+        update_features(cluster, &[("eligible.leader.replicas.version", 1, UPGRADE)])
+    };
+
+    let end = cluster.node.end();
+    assert!(enable(&mut cluster).error_message.unwrap().contains("min.insync.replicas=2"));
+    assert_eq!(cluster.node.end(), end);
+
+    set(&mut cluster, "1", "2");
+    set(&mut cluster, "", "1");
+    assert!(enable(&mut cluster).error_message.unwrap().contains("of broker 1 from 2 to 1"));
+
+    set(&mut cluster, "", "2");
+    assert_eq!(enable(&mut cluster).error_code, ErrorCode::None);
 }

@@ -215,7 +215,7 @@ impl Store {
     pub fn start(&mut self, id: i32) {
         self.start_count += 1;
         let incarnation = IncarnationId(fixed_uuid(0x70, self.start_count));
-        let mut lifecycle = LifecycleConfig::new(NodeId(id), CLUSTER_ID, incarnation);
+        let mut lifecycle = LifecycleConfig::new(NodeId(id), CLUSTER_ID, incarnation, Vec::new());
 
         let node = self.nodes.get_mut(&id).unwrap();
         lifecycle.rack = node.rack.clone();

@@ -502,3 +502,24 @@ fn shards_must_be_enabled_and_are_neither_assigned_nor_added_during_a_deletion()
     delete_topic(&mut cluster, "t");
     assert_eq!(partitions_error(&mut cluster, "t", 3, None), ErrorCode::UnknownTopicOrPartition);
 }
+
+#[test]
+fn partitions_are_added_only_for_kafkas_clients_or_with_the_setting() {
+    for (is_enabled, error) in [(false, ErrorCode::PolicyViolation), (true, ErrorCode::None)] {
+        let mut cluster =
+            TestController::with_config(|config| config.create_partitions_enable = is_enabled);
+        let mut registration = cluster.registration_request(1);
+        registration.listeners.clear();
+        cluster.send_registration(&registration);
+        cluster.refresh_broker_epochs();
+        cluster.unfence_broker(1);
+        cluster.create_assigned_topic("store", &[&[1]]);
+        assert_eq!(cluster.create_partitions("store", 2, None).results[0].error_code, error);
+
+        cluster.register_broker(2);
+        assert_eq!(
+            cluster.create_partitions("store", 3, None).results[0].error_code,
+            ErrorCode::None
+        );
+    }
+}

@@ -283,9 +283,10 @@ impl<C: CommandHandler> RaftEngine<C> {
         &mut self,
         now: MonoTime,
         wall_time: WallTime,
-        raft: &mut Raft<P>,
+        raft: &mut impl AsMut<Raft<P>>,
         encode: impl FnMut(&[C::Record]) -> Option<P>,
     ) {
+        let raft = raft.as_mut();
         self.now = self.now.max(now);
 
         // The driver may not have reported the end of the leadership, or may have restarted Raft.

@@ -38,8 +38,8 @@ use super::published_state::{ControllerView, PublishedState};
 use super::split_brain::SplitBrainDetector;
 use crate::codec::KafkaCodec;
 use crate::health::{
-    HealthReport, HealthRequest, MAX_EXAMPLES, MIN_INSYNC_REPLICAS, MetadataReport, Outage,
-    PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes, balancer_problems,
+    HealthReport, HealthRequest, LowMinIsrScan, MAX_EXAMPLES, MIN_INSYNC_REPLICAS, MetadataReport,
+    Outage, PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes, balancer_problems,
     broker_problems, certificate_problems, default_min_isr, format_count, lookup_problem,
     quorum_problems, refused_brokers_problem, slow_controller_problems, split_brain_problem,
     storage_problems, unknown_voters_problem, version_notes, wrong_address_problem,
@@ -92,6 +92,8 @@ enum Stage {
 
 struct Scan {
     partitions: PartitionScan,
+    /// `None` in the check of an outage.
+    low_min_isr: Option<LowMinIsrScan>,
     /// The end of the metadata that is checked.
     end: Offset,
     /// The result without the partitions.
@@ -285,9 +287,12 @@ impl CheckedNode<'_> {
         }
 
         let overdue = self.published.shard_timers.overdue(now.mono);
+        let low_min_isr =
+            outage.is_none().then(|| LowMinIsrScan::new(image.clone(), default_min_isr));
         let partitions = PartitionScan::new(image.clone(), default_min_isr, overdue, outage);
         Stage::Scanning(Box::new(Scan {
             partitions,
+            low_min_isr,
             end: self.published_end(),
             report,
             next_offline: Some(SelectionPosition::default()),
@@ -337,7 +342,9 @@ impl CheckedNode<'_> {
             scan.needing_operator += missing.filter(|missing| missing.needs_operator).count();
             scan.next_offline = chunk.next;
         }
-        scan.partitions.run_step(PARTITIONS_PER_ROUND) && scan.next_offline.is_none()
+        scan.partitions.run_step(PARTITIONS_PER_ROUND)
+            && scan.low_min_isr.as_mut().is_none_or(|topics| topics.run_step(PARTITIONS_PER_ROUND))
+            && scan.next_offline.is_none()
     }
 
     fn finish_scan(
@@ -347,7 +354,7 @@ impl CheckedNode<'_> {
         request: &HealthRequest,
         context: &RequestContext,
     ) -> MetadataReport {
-        let Scan { mut partitions, mut report, needing_operator, .. } = scan;
+        let Scan { mut partitions, low_min_isr, mut report, needing_operator, .. } = scan;
         for example in &mut partitions.health.offline.examples {
             if let Some(topic) = self.published.image.topics().by_name(&example.topic) {
                 let missing = self.explain(now, PartitionId::new(topic.id(), example.index));
@@ -370,11 +377,11 @@ impl CheckedNode<'_> {
 
         // Describe on the cluster does not allow the client to learn the names of topics.
         let authorizer = self.view().authorizer_for(context);
+        let is_visible = |topic: &str| authorizer.allows_topic(AclOperation::DESCRIBE, topic);
         for problem in &mut problems {
-            let examples = &mut problem.partitions.examples;
-            examples
-                .retain(|example| authorizer.allows_topic(AclOperation::DESCRIBE, &example.topic));
+            problem.partitions.examples.retain(|example| is_visible(&example.topic));
         }
+        report.notes.extend(low_min_isr.and_then(|topics| topics.note(is_visible)));
         if request.without().is_none() {
             let status = self.replica.engine.soft_state().map(|soft| soft.balancer.status());
             let shows_names = authorizer.allows_cluster(AclOperation::ALTER);

@@ -28,7 +28,7 @@ pub fn default_min_isr(config: &ControllerConfig) -> usize {
         .unwrap_or(1)
 }
 
-fn parse_min_isr(value: &str) -> Option<usize> {
+pub(super) fn parse_min_isr(value: &str) -> Option<usize> {
     value.trim().parse().ok()
 }
 

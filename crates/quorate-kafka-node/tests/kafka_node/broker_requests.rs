@@ -245,7 +245,7 @@ fn brokers_do_not_accept_controller_requests() {
 
 #[test]
 fn a_metadata_request_creates_a_missing_topic_if_allowed() {
-    let (mut cluster, active) = TestCluster::running(3, 1);
+    let (mut cluster, active) = TestCluster::running(1, 1);
     let response =
         fetch_metadata(&mut cluster, broker(1), &metadata_request(Some(&["orders"]), false));
     let error = response.topics[0].error_code;

@@ -29,6 +29,7 @@ mod recordings;
 mod recovered_shards;
 mod recovery;
 mod request_limits;
+mod safe_defaults;
 mod shutdown;
 mod silent_controllers;
 mod single_controller;

@@ -129,8 +129,8 @@ fn entries_reach_all_nodes_with_their_topic_and_outlive_leaders() {
     let has_all = cluster.run_until(TIMEOUT, |cluster| {
         let images = cluster.ids().into_iter().filter_map(|id| cluster.image(id));
         let complete = images.filter(|image| {
-            assert_eq!(image.topics().iter().count(), image.tables().len());
-            image.tables().len() == 3
+            assert_eq!(image.topics().iter().count(), SCHEMAS.iter(image).count());
+            SCHEMAS.iter(image).count() == 3
         });
         complete.count() == 6
     });

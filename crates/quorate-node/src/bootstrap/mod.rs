@@ -4,7 +4,8 @@
 //! it would vote twice, or cause a split brain. So it asks its peers, the initial voters, for
 //! their [`NodeStatus`]:
 //!
-//! - It bootstraps a cluster only when every initial voter has answered that it is empty too.
+//! - It bootstraps a cluster only when every initial voter has answered that it is empty too, and
+//!   only with a [permission](BootstrapPermission), because all of them may have lost their disks.
 //! - If a peer holds data, the node joins that cluster as an observer, with its new directory id.
 //! - Otherwise it waits, and reports which peers it waits for.
 //! - A single node bootstraps only when it is told to, with [`StartMode::Standalone`].
@@ -43,8 +44,8 @@
 //! on its way to a node, but the node discards it when it answers the confirmation.
 //!
 //! # Limits
-//! The loss of all disks looks like a new cluster. If a majority of the initial voters loses its
-//! disks, the cluster has no leader, even if it had no records yet.
+//! If a majority of the initial voters loses its disks, the cluster has no leader, even if it had
+//! no records yet.
 
 mod bootstrap_node;
 mod node;
@@ -82,15 +83,21 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StartMode {
-    /// The node asks its peers. It joins their cluster, or bootstraps a cluster with them if all of
-    /// them are empty.
-    #[default]
-    BootstrapOrJoin,
-    /// The node waits until a peer belongs to a cluster, and joins that cluster. Use this mode for
-    /// a node that is added to a running cluster.
+    /// The node joins the cluster of its peers. If all of them are empty, it waits, because they
+    /// may have lost their disks.
     ///
-    /// If all controllers use this mode after their first start, the loss of all disks does not
-    /// create an empty cluster.
+    /// The node bootstraps a cluster by itself in two cases: its directory was restored from a
+    /// backup, or all peers are on loopback, as on a developer's machine.
+    #[default]
+    Auto,
+    /// The permission to begin a cluster: the node bootstraps one with its peers if all of them are
+    /// empty, and otherwise joins their cluster. Only the peer with the lowest id needs this mode.
+    ///
+    /// Use this mode for the first start alone, for example through an option of your program. If a
+    /// node kept it, a start without the disks would create an empty cluster.
+    BootstrapOrJoin,
+    /// The node waits until a peer belongs to a cluster, and joins that cluster. It never
+    /// bootstraps one, also not on loopback, and refuses a restored directory.
     JoinOnly,
     /// The node bootstraps a cluster with itself as the only voter, for example on a laptop or in a
     /// test.
@@ -99,6 +106,21 @@ pub enum StartMode {
     /// a second cluster, so empty nodes cannot join it in this mode. To add nodes, restart the node
     /// in the default mode, and keep that mode.
     Standalone,
+}
+
+/// Whether a node may bootstrap a cluster if it finds none.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BootstrapPermission {
+    /// The node may bootstrap.
+    Granted {
+        /// The id of the new cluster.
+        cluster_id: String,
+    },
+    /// The node only joins.
+    Missing {
+        /// What grants the permission. The node's log says to start it once with this setting.
+        setting: &'static str,
+    },
 }
 
 /// Something that the node of a [`Discovery`] has to do.
@@ -124,8 +146,7 @@ pub enum DiscoveryOutput {
 #[derive(Debug)]
 pub struct Discovery {
     status: NodeStatus,
-    /// The id of the cluster, if this node bootstraps it. `None` if it only joins.
-    new_cluster_id: Option<String>,
+    permission: BootstrapPermission,
     phase: Phase,
     last_request_id: u64,
     warn_at: MonoTime,
@@ -151,16 +172,15 @@ struct Round {
 }
 
 impl Discovery {
-    /// Starts with the status of this node. A cluster that this node bootstraps has the id
-    /// `new_cluster_id`. With `None`, the node only joins.
-    pub fn new(status: NodeStatus, new_cluster_id: Option<String>, now: MonoTime) -> Discovery {
+    /// Starts with the status of this node.
+    pub fn new(status: NodeStatus, permission: BootstrapPermission, now: MonoTime) -> Discovery {
         let phase = match status.state {
             DirectoryState::Member(_) => Phase::Finished,
             _ => Phase::Pausing { until: now },
         };
         Discovery {
             status,
-            new_cluster_id,
+            permission,
             phase,
             last_request_id: 0,
             warn_at: now + FIRST_WARNING_DELAY,
@@ -250,7 +270,7 @@ impl Discovery {
         answers: BTreeMap<NodeId, Answer>,
         to_confirm: Option<BTreeMap<NodeId, Answer>>,
     ) {
-        match rule::decide(&self.status, self.new_cluster_id.as_deref(), &answers) {
+        match rule::decide(&self.status, &self.permission, &answers) {
             Decision::Adopt(bootstrap) => self.save(bootstrap),
             Decision::Bootstrap(bootstrap) if to_confirm.as_ref() == Some(&answers) => {
                 self.save(bootstrap)

@@ -10,7 +10,7 @@
 //! | a member, and this directory was restored | wait: its data are not the cluster's |
 //! | only members whose peers have other addresses than ours, and they are no majority | wait |
 //! | a member | adopt its bootstrap, as an observer |
-//! | no member, and this node only joins, or is alone | wait |
+//! | no member, and this node has no permission to bootstrap, or is alone | wait |
 //! | a peer is silent, does not count, has other peers, or is saving a bootstrap | wait |
 //! | nodes were restored from different backups, or are no majority | wait |
 //! | an initial voter has a lower id | wait until it has bootstrapped |
@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::NodeId;
 
+use super::BootstrapPermission;
 use super::status::{
     Answer, ClusterBootstrap, DirectoryState, InitialVoters, NodeStatus, peers_text,
 };
@@ -40,7 +41,7 @@ pub(super) enum Decision {
 /// Applies the table of the [module](self).
 pub(super) fn decide(
     own: &NodeStatus,
-    new_cluster_id: Option<&str>,
+    permission: &BootstrapPermission,
     answers: &BTreeMap<NodeId, Answer>,
 ) -> Decision {
     let mut peers = Vec::new();
@@ -58,14 +59,18 @@ pub(super) fn decide(
         return decide_with_members(own, &members);
     }
 
-    let Some(cluster_id) = new_cluster_id else {
-        if problems.is_empty() {
-            let advice = "if all disks were lost, restore a backup; only if the cluster is new, \
-                          start the nodes once with bootstrapping enabled";
-            problems.push(advice.to_owned());
+    let cluster_id = match permission {
+        BootstrapPermission::Granted { cluster_id } => cluster_id,
+        BootstrapPermission::Missing { setting } => {
+            // A silent peer may have the cluster, and then nobody should begin another.
+            if problems.is_empty() {
+                problems.push(advice_without_permission(own, &peers, setting));
+            }
+            return Decision::Wait(format!(
+                "it joins a cluster, but no peer has answered as a member; {}",
+                problems.join("; ")
+            ));
         }
-        problems.insert(0, "it joins a cluster, but no peer has answered as a member".to_owned());
-        return Decision::Wait(problems.join("; "));
     };
     problems.extend(peers.iter().filter_map(|peer| obstacle_to_bootstrap(own, peer)));
     if !problems.is_empty() {
@@ -75,6 +80,19 @@ pub(super) fn decide(
 
     peers.push(own);
     decide_without_members(own, cluster_id, &peers)
+}
+
+/// What lets a cluster begin if all peers have answered, and none of them is a member.
+fn advice_without_permission(own: &NodeStatus, peers: &[&NodeStatus], setting: &str) -> String {
+    if let Some(restored) = peers.iter().find(|peer| peer.backup().is_some()) {
+        return format!("node {} was restored from a backup; see its log", restored.node);
+    }
+
+    let lowest = peers.iter().map(|peer| peer.node).fold(own.node, NodeId::min);
+    format!(
+        "if all disks were lost, mount them again or restore a backup; only if the cluster is new, \
+         start node {lowest} once with {setting}"
+    )
 }
 
 /// The status in an answer, or why the answer does not count.

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_node::bootstrap::{
-    Answer, ClusterBootstrap, DirectoryState, Discovery, DiscoveryNode, DiscoveryOutput,
-    NodeStatus, StatusRequest,
+    Answer, BootstrapPermission, ClusterBootstrap, DirectoryState, Discovery, DiscoveryNode,
+    DiscoveryOutput, NodeStatus, StatusRequest,
 };
 use quorate_node::io::{AcceptedPeer, Address, ConnId, Node, NodeInput, NodeOutput, Now};
 use quorate_protocol::codec::RawTaggedField;
@@ -57,6 +57,13 @@ fn with_other_list(mut status: NodeStatus) -> NodeStatus {
     status
 }
 
+fn permission(new_cluster_id: Option<&str>) -> BootstrapPermission {
+    match new_cluster_id {
+        Some(id) => BootstrapPermission::Granted { cluster_id: id.to_owned() },
+        None => BootstrapPermission::Missing { setting: "--bootstrap" },
+    }
+}
+
 /// The answer of a node after it has passed the wire.
 fn answer(status: &NodeStatus) -> Answer {
     let mut response = ApiVersionsResponse::default();
@@ -72,7 +79,7 @@ fn outcome_with_id(
     peers: &[(i32, NodeStatus)],
 ) -> Result<ClusterBootstrap, String> {
     let mut now = MonoTime::ZERO;
-    let mut discovery = Discovery::new(own, new_cluster_id.map(str::to_owned), now);
+    let mut discovery = Discovery::new(own, permission(new_cluster_id), now);
     loop {
         match discovery.poll() {
             Some(DiscoveryOutput::Request { id, to, .. }) => {
@@ -229,7 +236,8 @@ impl BootstrappingNodes {
 
     fn start(&mut self, disk: NodeStatus) -> Machine {
         let process = self.rng.next_u64();
-        let discovery = Discovery::new(disk.clone(), Some(process.to_string()), self.now);
+        let discovery =
+            Discovery::new(disk.clone(), permission(Some(&process.to_string())), self.now);
         Machine { disk, process, discovery }
     }
 
@@ -336,7 +344,7 @@ fn all_nodes_agree_although_any_of_them_crashes_or_loses_its_disk_at_any_moment(
 fn a_node_without_a_cluster_does_not_decode_any_number_of_tags() {
     for (tag_count, is_answered) in [(1, true), (1000, false)] {
         let now = Now { mono: MonoTime::ZERO, wall: WallTime(0) };
-        let discovery = Discovery::new(empty(1), None, now.mono);
+        let discovery = Discovery::new(empty(1), permission(None), now.mono);
         let mut node = DiscoveryNode::new(discovery, Default::default(), Duration::from_secs(1));
 
         let field = |tag| RawTaggedField { tag, data: vec![0; 32].into() };
@@ -352,4 +360,14 @@ fn a_node_without_a_cluster_does_not_decode_any_number_of_tags() {
         let mut outputs = std::iter::from_fn(|| node.poll());
         assert_eq!(outputs.any(|it| matches!(it, NodeOutput::Send { .. })), is_answered);
     }
+}
+
+#[test]
+fn empty_nodes_without_a_permission_name_the_step_and_the_node_that_needs_it() {
+    let warning = outcome_with_id(empty(3), None, &[(1, empty(1)), (2, empty(2))]).unwrap_err();
+    assert!(warning.ends_with("start node 1 once with --bootstrap"), "{warning}");
+
+    // The silent node may have the cluster.
+    let warning = outcome_with_id(empty(3), None, &[(2, empty(2))]).unwrap_err();
+    assert!(!warning.contains("--bootstrap"), "{warning}");
 }

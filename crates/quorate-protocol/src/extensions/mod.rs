@@ -25,6 +25,7 @@
 //! | 10017 | BrokerHeartbeat | [`LogReports`], [`LogReportsResponse`] |
 //! | 10018 | the requests Fetch and FetchSnapshot | [`ObserverIdentity`] |
 //! | 10019 | the request BrokerHeartbeat | [`DiskReport`] |
+//! | 10020 | CallManager | [`ManagerCallId`] |
 //!
 //! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside
 //! Kafka's, because the same code dispatches them: [CallManager](crate::messages::call_manager),
@@ -49,6 +50,7 @@ mod cluster_identity;
 mod disk_report;
 mod health;
 mod log_reports;
+mod manager_call;
 mod quorum;
 mod service;
 mod shards;
@@ -63,6 +65,7 @@ pub use health::{
     VoterAddress,
 };
 pub use log_reports::{EpochEndData, LogReport, LogReports, LogReportsResponse};
+pub use manager_call::ManagerCallId;
 pub use quorum::{
     BootstrapPeer, BootstrapStatusRequest, BootstrapStatusResponse, FetchWindow, LastRecoveryData,
     ObserverIdentity, VoterReplacement,

@@ -2,6 +2,7 @@
 
 mod encoding;
 mod identity;
+mod local_raft;
 mod memory;
 mod migration;
 mod snapshot;
@@ -13,9 +14,10 @@ use std::error::Error;
 use quorate_types::{NodeId, Offset, ReplicaKey};
 
 pub use self::identity::StorageIdentity;
+pub use self::local_raft::LocalRaft;
 pub use self::memory::MemoryRaftStorage;
 pub use self::migration::migrate_storage;
-pub use self::stored_raft::{CommittedData, StoredRaft};
+pub use self::stored_raft::{CommittedData, ForeignMessage, StoredRaft};
 pub use self::survivors::{SurvivingLog, Survivors, SurvivorsError};
 use crate::{FatalError, PersistentStateError, RaftBatch};
 

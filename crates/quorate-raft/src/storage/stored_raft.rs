@@ -13,7 +13,9 @@ use quorate_types::{Epoch, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoc
 
 use super::identity::ELECTION_STATE;
 use super::snapshot::{SNAPSHOT, Snapshot};
-use super::{RaftPayload, RaftStorage, RaftStorageError, StorageIdentity, Survivors, failed};
+use super::{
+    LocalRaft, RaftPayload, RaftStorage, RaftStorageError, StorageIdentity, Survivors, failed,
+};
 use crate::rpc::{FetchResponse, FetchResult, FetchSnapshotResponse, PeerResponse, Response};
 use crate::{
     Config, DiskOp, DiskSeq, ElectionState, LogSummary, PersistentState, PersistentStateError,
@@ -65,7 +67,7 @@ const MAX_TRANSFER_TIME: Duration = Duration::from_secs(600);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct StoredRaft<S: RaftStorage> {
-    raft: Raft<S::Payload>,
+    raft: LocalRaft<S::Payload>,
     storage: S,
     identity: StorageIdentity,
     /// At first the snapshot that formatting has stored, which is usually empty.
@@ -93,6 +95,19 @@ struct Transfer {
     used_at: MonoTime,
     /// The end of the log at `used_at`. A follower that fetches from a later offset has caught up.
     log_end: Offset,
+}
+
+/// The error of [`StoredRaft::receive`] for a message of another cluster.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "a message of the cluster {sender:.100} has reached a node of the cluster {own}; check the addresses"
+)]
+#[non_exhaustive]
+pub struct ForeignMessage {
+    /// The cluster id of the sender.
+    pub sender: String,
+    /// The cluster id of this node.
+    pub own: String,
 }
 
 /// What a state machine applies next.
@@ -197,9 +212,6 @@ impl<S: RaftStorage> StoredRaft<S> {
     /// Leave the directory id in [`Config::local`] empty, because the storage supplies it. See
     /// [`Raft::new`] for `rng` and `now`.
     ///
-    /// Raft's messages contain no cluster id, so your transport must still send `cluster_id` and
-    /// refuse the messages of other clusters.
-    ///
     /// # Errors
     /// If the storage is not formatted, or was formatted for another cluster, node id or directory
     /// id. Also if it fails, is damaged, or was written by a newer version of this crate, and if
@@ -242,7 +254,7 @@ impl<S: RaftStorage> StoredRaft<S> {
         storage.delete_before(log_start).map_err(failed("delete_before"))?;
 
         Ok(StoredRaft {
-            raft,
+            raft: LocalRaft(raft),
             storage,
             identity,
             snapshot: Arc::new(snapshot),
@@ -268,10 +280,43 @@ impl<S: RaftStorage> StoredRaft<S> {
         &self.raft
     }
 
-    /// Raft, for appends, ticks and the inputs from the network. Take its outputs only through
-    /// [`poll`](Self::poll).
-    pub fn raft_mut(&mut self) -> &mut Raft<S::Payload> {
+    /// Raft, for appends and for an engine.
+    pub fn raft_mut(&mut self) -> &mut LocalRaft<S::Payload> {
         &mut self.raft
+    }
+
+    /// Passes on a peer's request or response. `cluster_id` is the id that the sender has in its
+    /// [identity](Self::identity). Raft's messages do not contain that id, so your transport sends
+    /// it beside them.
+    ///
+    /// # Errors
+    /// If the sender belongs to another cluster, which uses the same node ids, epochs and offsets
+    /// for other records. The message is dropped, and a request gets no response.
+    pub fn receive(
+        &mut self,
+        now: MonoTime,
+        cluster_id: &str,
+        message: RaftInput<S::Payload>,
+    ) -> Result<(), ForeignMessage> {
+        let own = &self.identity.cluster_id;
+        if cluster_id != own {
+            return Err(ForeignMessage { sender: cluster_id.to_owned(), own: own.clone() });
+        }
+        self.raft.0.handle(now, message);
+        Ok(())
+    }
+
+    /// Passes on an input that no peer has sent, such as a tick, a shutdown or a failed connection.
+    /// A peer's message belongs to [`receive`](Self::receive); here it makes the next
+    /// [`poll`](Self::poll) fail.
+    pub fn handle(&mut self, now: MonoTime, input: RaftInput<S::Payload>) {
+        if matches!(input, RaftInput::Request { .. } | RaftInput::Response { result: Ok(_), .. }) {
+            let mistake = "a peer's message was passed to StoredRaft::handle; pass it to \
+                           StoredRaft::receive, which checks the sender's cluster";
+            self.failure.get_or_insert_with(|| mistake.to_owned());
+            return;
+        }
+        self.raft.0.handle(now, input);
     }
 
     /// Stops the node without a sync, and returns its storage.
@@ -293,16 +338,16 @@ impl<S: RaftStorage> StoredRaft<S> {
     ) -> Result<Option<RaftOutput<S::Payload>>, RaftStorageError> {
         self.stop_on_error(|node| {
             loop {
-                if let Some(output) = node.raft.poll() {
+                if let Some(output) = node.raft.0.poll() {
                     node.execute(&output)?;
                     return Ok(Some(output));
                 }
 
                 if let Some(report) = node.reports.pop_front() {
-                    node.raft.handle(now, report);
+                    node.raft.0.handle(now, report);
                 } else if let Some(upto) = node.unreported_seq.take() {
                     node.sync()?;
-                    node.raft.handle(now, RaftInput::Durable { upto });
+                    node.raft.0.handle(now, RaftInput::Durable { upto });
                 } else {
                     return Ok(None);
                 }

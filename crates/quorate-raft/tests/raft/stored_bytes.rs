@@ -69,7 +69,7 @@ fn a_vote_is_stored_as_in_the_golden_file() {
         last: OffsetAndEpoch::default(),
         pre_vote: false,
     });
-    node.raft_mut().handle(NOW, RaftInput::Request { from: RequestId(1), body });
+    node.receive(NOW, "test", RaftInput::Request { from: RequestId(1), body }).unwrap();
     drain(&mut node);
 
     assert_eq!(node.into_storage().read_election(), Ok(Some(decode(ELECTION))));
@@ -101,4 +101,24 @@ fn a_node_starts_from_the_golden_files() {
 
     let snapshot = CommittedData::Snapshot { id: SNAPSHOT_ID, data: b"state" };
     assert_eq!(node.read_committed(Offset::ZERO).unwrap(), Some(snapshot));
+}
+
+#[test]
+fn a_request_changes_nothing_unless_it_comes_with_the_id_of_the_cluster() {
+    let mut node = start(&[5, 6, 7]);
+    let request = || {
+        let body = Request::Vote(VoteRequest {
+            voter: None,
+            candidate: identity(6).replica_key(),
+            epoch: Epoch(2),
+            last: OffsetAndEpoch::default(),
+            pre_vote: false,
+        });
+        RaftInput::Request { from: RequestId(1), body }
+    };
+
+    assert_eq!(node.receive(NOW, "other", request()).unwrap_err().sender, "other");
+    node.handle(NOW, request());
+    assert_eq!(node.raft().epoch(), Epoch(0));
+    assert!(node.poll(NOW).unwrap_err().to_string().contains("StoredRaft::receive"));
 }

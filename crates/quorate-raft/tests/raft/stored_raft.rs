@@ -254,7 +254,7 @@ fn run_with_power_failures(seed: u64, count: usize) {
                 continue;
             }
             let node = &mut nodes[id];
-            node.stored.raft_mut().handle(now, input);
+            node.stored.raft_mut().as_mut().handle(now, input);
             let result = node.run(id, now, &mut network);
             let state = committed.entry(node.applied.offset).or_insert(node.state.clone());
             assert_eq!(*state, node.state, "seed {seed}");
@@ -305,7 +305,7 @@ fn a_follower_catches_up_although_a_transfer_outlasts_several_snapshots() {
             if id == SLOW && from != SLOW {
                 delayed.push((id, id, input));
             } else {
-                nodes[id].stored.raft_mut().handle(now, input);
+                nodes[id].stored.raft_mut().as_mut().handle(now, input);
                 nodes[id].run(id, now, &mut network).unwrap();
             }
         }
@@ -498,10 +498,10 @@ fn a_transfer_keeps_its_records_until_it_is_idle_for_30_seconds_or_ten_minutes_o
             .unwrap();
         node.save_snapshot(OffsetAndEpoch::new(5, 1), b"state").unwrap();
 
-        node.raft_mut().handle(time(used_at), RaftInput::Tick);
+        node.handle(time(used_at), RaftInput::Tick);
         serve(&mut node, 1, 3).unwrap();
 
-        node.raft_mut().handle(time(saved_at), RaftInput::Tick);
+        node.handle(time(saved_at), RaftInput::Tick);
         node.save_snapshot(OffsetAndEpoch::new(7, 1), b"state").unwrap();
         while node.poll(time(saved_at)).unwrap().is_some() {}
         assert_eq!(node.raft().log_start(), Offset(log_start), "after {saved_at} s");
@@ -627,7 +627,7 @@ fn a_follower_that_resumes_an_expired_transfer_learns_that_the_snapshot_is_gone(
             position: 1,
             max_bytes: 1,
         });
-        node.raft_mut().handle(now, RaftInput::Request { from: RequestId(1), body });
+        node.raft_mut().as_mut().handle(now, RaftInput::Request { from: RequestId(1), body });
 
         let Some(RaftOutput::SendResponse { to, body }) = node.poll(now).unwrap() else {
             panic!("the leader does not respond");
@@ -662,7 +662,9 @@ fn follow(disk: &Disk, epoch: i32) -> StoredRaft<Disk> {
         epoch: Epoch(epoch),
         endpoints: Vec::new(),
     });
-    node.raft_mut().handle(MonoTime::ZERO, RaftInput::Request { from: RequestId(0), body });
+    node.raft_mut()
+        .as_mut()
+        .handle(MonoTime::ZERO, RaftInput::Request { from: RequestId(0), body });
     node
 }
 
@@ -677,7 +679,7 @@ fn respond(
         let output = node.poll(MonoTime::ZERO)?.expect("a request");
         if let RaftOutput::SendRequest { call, .. } = output {
             let result = Ok(response.unwrap());
-            node.raft_mut().handle(MonoTime::ZERO, RaftInput::Response { call, result });
+            node.raft_mut().as_mut().handle(MonoTime::ZERO, RaftInput::Response { call, result });
             return Ok(());
         }
     }

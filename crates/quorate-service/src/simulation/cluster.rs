@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_node::bootstrap::{Discovery, StartMode};
+use quorate_node::bootstrap::{BootstrapPermission, Discovery, StartMode};
 use quorate_node::events::NodeEvent;
 use quorate_node::io::{Address, ConnId, Now};
 use quorate_node::quorum::{Quorum, QuorumConfig};
@@ -133,9 +133,12 @@ impl<S: StateMachine> SimulatedCluster for ServiceCluster<'_, S> {
             dropper: StateDropper::default(),
             on_handled: Some(Box::new(on_handled)),
         };
-        let is_new = status.bootstrap().is_none();
-        let cluster_id = is_new.then(|| new_cluster_id::<S>(&mut config.rng, &status));
-        let discovery = Discovery::new(status, cluster_id, now.mono);
+        let cluster_id = match status.bootstrap() {
+            Some(bootstrap) => bootstrap.cluster_id.clone(),
+            None => new_cluster_id::<S>(&mut config.rng, &status),
+        };
+        let discovery =
+            Discovery::new(status, BootstrapPermission::Granted { cluster_id }, now.mono);
         Ok(ServiceParts { config, state, can_be_joined: true }.into_node(discovery, now)?)
     }
 

@@ -12,8 +12,8 @@ use quorate_kafka_node::controller::{
     ControllerNodeConfig, ControllerRegistrationConfig, SecurityConfig,
 };
 use quorate_kafka_node::startup::{
-    BootstrapError, bootstrap_records, default_bootstrap_records, read_clean_shutdown,
-    take_previous_broker_epoch,
+    BootstrapError, add_safe_defaults, bootstrap_records, default_bootstrap_records,
+    read_clean_shutdown, take_previous_broker_epoch,
 };
 use quorate_metadata::{RegisteredListener, SecurityProtocol};
 use quorate_node::io::Address;
@@ -63,6 +63,7 @@ pub(super) fn new_controller(
     if config.bootstrap_records.is_none() {
         let stored = bootstrap_records(vfs, Path::new(DIRECTORY))?;
         config.bootstrap_records = Some(stored.unwrap_or_else(default_bootstrap_records));
+        add_safe_defaults(&mut config);
     }
     Ok(QuorumController::new(&quorum.cluster_id, config))
 }
@@ -104,9 +105,13 @@ pub(super) fn broker_node_config(
         port: address.port,
         security_protocol: SecurityProtocol::PLAINTEXT,
     };
-    let mut lifecycle = LifecycleConfig::new(local.id, &quorum.cluster_id, incarnation);
+    let mut lifecycle = LifecycleConfig::new(
+        local.id,
+        &quorum.cluster_id,
+        incarnation,
+        Vec::from_iter(local.directory),
+    );
     lifecycle.listeners = vec![listener];
-    lifecycle.directories = local.directory.into_iter().collect();
     if let Some((epoch, replicas)) = read_clean_shutdown(vfs, &[DIRECTORY.into()]) {
         lifecycle.previous_broker_epoch = Some(epoch);
         lifecycle.closed_replicas = replicas;

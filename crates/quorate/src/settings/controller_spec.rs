@@ -44,7 +44,8 @@ impl ControllerSpec {
 
     /// Like [`from_properties`](Self::from_properties), but for settings that you have loaded. With
     /// [settings from the environment](Settings::from_environment) the directories may be empty:
-    /// the controllers in `controller.quorum.voters` then bootstrap or join the cluster.
+    /// the controllers in `controller.quorum.voters` then join their cluster, or bootstrap one if
+    /// `quorate.bootstrap.enable` permits that.
     ///
     /// # Errors
     /// As [`from_properties`](ControllerSpec::from_properties).
@@ -59,11 +60,9 @@ impl ControllerSpec {
         let metrics_address = controller.metrics_address.clone();
         let mut spec =
             controller_spec(settings, controller, ProcessRoles::Controller, &cluster_id)?;
-        let start_mode = match settings.boolean_value("quorate.bootstrap.enable") {
-            true => StartMode::BootstrapOrJoin,
-            false => StartMode::JoinOnly,
-        };
-        spec.start_mode = settings.is_from_environment().then_some(start_mode);
+        if settings.is_from_environment() {
+            apply_start_mode(&mut spec, settings);
+        }
 
         #[cfg(feature = "http")]
         if let Some(address) = metrics_address {
@@ -72,6 +71,21 @@ impl ControllerSpec {
         }
         Ok(spec)
     }
+}
+
+/// Without `CLUSTER_ID`, a new cluster would get the id that all such clusters share, and the
+/// brokers of each would accept it.
+fn apply_start_mode(spec: &mut ControllerSpec, settings: &Settings) {
+    let has_id = settings.cluster_id.is_some();
+    let may_bootstrap = has_id && settings.boolean_value("quorate.bootstrap.enable");
+    let mode = if may_bootstrap { StartMode::BootstrapOrJoin } else { StartMode::JoinOnly };
+
+    spec.start_mode = Some(mode);
+    spec.bootstrap_setting = if has_id {
+        "KAFKA_QUORATE_BOOTSTRAP_ENABLE=true"
+    } else {
+        "KAFKA_QUORATE_BOOTSTRAP_ENABLE=true, and give all nodes the same CLUSTER_ID"
+    };
 }
 
 /// Reads the stores of the controller, and opens its listeners. `controller` was read from
@@ -128,8 +142,11 @@ fn apply_settings_to_spec(spec: &mut ControllerSpec, settings: &Settings) {
 
     let controller = &mut spec.config;
     set_if_some(&mut controller.num_partitions, settings.integer_value("num.partitions"));
-    let factor = settings.integer_value("default.replication.factor");
+    const FACTOR: &str = "default.replication.factor";
+    let factor = settings.integer_value(FACTOR).filter(|_| settings.is_set(FACTOR));
     set_if_some(&mut controller.default_replication_factor, factor);
+    controller.create_partitions_enable =
+        settings.boolean_value("quorate.create.partitions.enable");
     controller.delete_topic_enable = settings.boolean_value("delete.topic.enable");
     controller.shards_enable = settings.boolean_value("quorate.shards.enable");
     let level_max = settings.integer_value("quorate.program.level.max");

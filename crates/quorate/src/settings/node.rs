@@ -40,6 +40,8 @@ pub struct NodeSettings {
     pub node: NodeId,
     /// The listener for other controllers; `None` if the node is only a broker.
     pub controller_listener: Option<ListenerSettings>,
+    /// Whether the node is a broker, perhaps beside a controller.
+    pub is_broker: bool,
     /// The voters, or the servers that know them.
     pub quorum: QuorumServers,
     /// The directory of the metadata log.
@@ -66,6 +68,14 @@ impl NodeSettings {
         };
 
         let (metadata_log_dir, log_dirs) = read_directories(settings);
-        Ok(NodeSettings { node, controller_listener, quorum, metadata_log_dir, log_dirs })
+        let is_broker = roles != ProcessRoles::Controller;
+        Ok(NodeSettings {
+            node,
+            controller_listener,
+            is_broker,
+            quorum,
+            metadata_log_dir,
+            log_dirs,
+        })
     }
 }

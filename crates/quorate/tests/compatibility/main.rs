@@ -82,7 +82,7 @@ fn controller() -> ControllerNode {
 fn broker() -> BrokerNode {
     let config = BrokerNodeConfig {
         quorum: quorum_config(2, false),
-        lifecycle: LifecycleConfig::new(NodeId(2), "example", IncarnationId(id(3))),
+        lifecycle: LifecycleConfig::new(NodeId(2), "example", IncarnationId(id(3)), Vec::new()),
         cache: MetadataCacheConfig::default(),
         static_configs: BTreeMap::new(),
     };

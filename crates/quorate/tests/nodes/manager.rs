@@ -74,7 +74,9 @@ fn a_call_waits_for_the_controllers_and_outlasts_a_fail_over() {
     drop(nodes.remove(&cluster.set_config("1")));
     cluster.runtime.block_on(claims.call(&"b".to_owned())).unwrap();
     assert!(eventually(|| {
-        nodes.values().all(|node| node.metadata().is_some_and(|it| it.image.tables().len() == 2))
+        nodes
+            .values()
+            .all(|node| node.metadata().is_some_and(|it| OWNERS.iter(&it.image).count() == 2))
     }));
 
     let counted = cluster.runtime.block_on(client::<Counts>(&servers, None).call(&"a".to_owned()));
@@ -137,4 +139,83 @@ fn a_controller_without_a_manager_is_not_asked_again() {
     let error = cluster.runtime.block_on(client.call(&"a".to_owned())).unwrap_err();
     assert!(matches!(error, ManagerCallError::Client(ClientError::Unsupported { .. })), "{error}");
     assert!(error.to_string().contains("controllers that have a manager"), "{error}");
+}
+
+/// Adds one to a number.
+struct Counter;
+
+impl Manager for Counter {
+    type Request = ();
+    type Response = u32;
+
+    fn handle(&self, tx: &mut Tx<'_>, (): ()) -> Result<u32, ApiError> {
+        const COUNT: Table<(), u32> = Table::new("count");
+        let count = tx.get(COUNT, &())?.unwrap_or(0) + 1;
+        tx.put(COUNT, &(), &count)?;
+        Ok(count)
+    }
+}
+
+/// Passes frames on to a server, but closes the connection instead of the first successful response
+/// to CallManager.
+fn lose_first_response(server: String) -> String {
+    use std::io::{self, Read, Write};
+    use std::net::TcpStream;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    fn read_frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+        let mut length = [0; 4];
+        stream.read_exact(&mut length)?;
+        let mut body = vec![0; u32::from_be_bytes(length) as usize];
+        stream.read_exact(&mut body)?;
+        Ok([&length[..], &body].concat())
+    }
+
+    let listener = bind_free_port();
+    let address = listener.local_addr().unwrap().to_string();
+    let has_lost = Arc::new(AtomicBool::new(false));
+    std::thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let (mut server, has_lost) = (TcpStream::connect(&server).unwrap(), has_lost.clone());
+            std::thread::spawn(move || -> io::Result<()> {
+                loop {
+                    let request = read_frame(&mut client)?;
+                    server.write_all(&request)?;
+                    let response = read_frame(&mut server)?;
+
+                    let is_applied =
+                        request[4..6] == 10_000_u16.to_be_bytes() && response[9..11] == [0, 0];
+                    if is_applied && !has_lost.swap(true, Ordering::Relaxed) {
+                        return Ok(());
+                    }
+                    client.write_all(&response)?;
+                }
+            });
+        }
+    });
+    address
+}
+
+#[test]
+fn a_call_whose_response_is_lost_takes_effect_once_and_concurrent_calls_all_do() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let socket = bind_free_port();
+    let proxy = lose_first_response(socket.local_addr().unwrap().to_string());
+
+    let mut spec = quorate::ControllerSpec::standalone(directory.path(), &proxy).unwrap();
+    spec.config.plugins = Plugins::default().with_manager(Counter);
+    let _controller = runtime.block_on(spec.with_socket(socket).start()).unwrap();
+
+    let counter = client::<Counter>(&proxy, None);
+    let lost = runtime.block_on(counter.call(&()));
+    assert!(matches!(lost, Err(ManagerCallError::AlreadyApplied)), "{lost:?}");
+
+    let calls = [(); 50].map(|()| {
+        let counter = counter.clone();
+        runtime.spawn(async move { counter.call(&()).await })
+    });
+    let mut counts = calls.map(|call| runtime.block_on(call).unwrap().unwrap());
+    counts.sort_unstable();
+    assert!(counts.into_iter().eq(2..=51), "{counts:?}");
 }

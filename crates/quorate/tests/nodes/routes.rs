@@ -30,7 +30,11 @@ struct RoutedWorker {
 
 impl RoutedWorker {
     async fn start() -> RoutedWorker {
-        let controller = StandaloneController::start(|spec| spec).await;
+        let controller = StandaloneController::start(|mut spec| {
+            spec.config.create_partitions_enable = true;
+            spec
+        })
+        .await;
         let address = controller.address.clone();
 
         let admin = AdminClient::new(&address).unwrap();

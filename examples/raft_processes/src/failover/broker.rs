@@ -73,16 +73,22 @@ struct Agent {
 /// Runs until SIGTERM, or until the node must stop.
 pub async fn run(args: &RunArgs, max_level: i16, priority: u32) -> Result<()> {
     let node = RaftNode::start(args, false).await?;
+    let data_directory = args.node.directory.join("data");
+    let directory_id = data_directory::read_or_create_id(&data_directory)?;
+
     let incarnation = IncarnationId(new_rng()?.uuid());
-    let mut config = LifecycleConfig::new(NodeId(args.node.id), &args.cluster_id, incarnation);
+    let mut config = LifecycleConfig::new(
+        NodeId(args.node.id),
+        &args.cluster_id,
+        incarnation,
+        vec![directory_id],
+    );
     config.address = Some(args.node.address.to_string());
     config.labels.insert("priority".to_owned(), priority.to_string());
     config.heartbeat_interval = INTERVAL;
     config.program_levels = ProgramLevels::new(1..=max_level);
     config.controlled_shutdown_timeout = SHUTDOWN_TIMEOUT;
 
-    let data_directory = args.node.directory.join("data");
-    let directory_id = data_directory::read_or_create_id(&data_directory)?;
     if let Some((epoch, replicas)) = data_directory::read_clean_shutdown(&data_directory) {
         tracing::info!("the previous process has stopped cleanly, with epoch {epoch}");
         config.previous_broker_epoch = Some(epoch);

@@ -22,7 +22,7 @@ const FETCH_INTERVAL: Duration = Duration::from_millis(250);
 
 fn broker_config(id: i32, incarnation: u8) -> LifecycleConfig {
     let incarnation = IncarnationId(Uuid::from_bytes([incarnation; 16]));
-    let mut config = LifecycleConfig::new(NodeId(id), "cluster", incarnation);
+    let mut config = LifecycleConfig::new(NodeId(id), "cluster", incarnation, Vec::new());
     config.listeners = vec![RegisteredListener {
         name: "PLAINTEXT".to_owned(),
         host: "localhost".to_owned(),

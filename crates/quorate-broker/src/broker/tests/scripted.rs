@@ -39,7 +39,8 @@ impl ScriptedBroker {
         log: &TestMetadataLog,
         create: impl FnOnce(LifecycleConfig, LeaseClock) -> Broker,
     ) -> ScriptedBroker {
-        let mut config = LifecycleConfig::new(NodeId(1), "cluster", IncarnationId(Uuid::ZERO));
+        let mut config =
+            LifecycleConfig::new(NodeId(1), "cluster", IncarnationId(Uuid::ZERO), Vec::new());
         config.features.remove(Features::TABLES);
         let micros = Arc::new(AtomicU64::new(0));
         let clock = micros.clone();
@@ -401,7 +402,8 @@ fn a_stopped_broker_waits_only_for_its_storage_to_close() {
 fn a_directory_counts_as_closed_cleanly_only_with_the_epoch_of_the_previous_process() {
     for (previous_epoch, is_clean) in [(None, false), (Some(BrokerEpoch(5)), true)] {
         let storage = ReplicaStorageConfig::new(vec![(broker_directory(1), "/data".into())]);
-        let mut config = LifecycleConfig::new(NodeId(1), "cluster", IncarnationId(Uuid::ZERO));
+        let mut config =
+            LifecycleConfig::new(NodeId(1), "cluster", IncarnationId(Uuid::ZERO), Vec::new());
         config.previous_broker_epoch = previous_epoch;
         let broker = Broker::new(config, Default::default(), storage);
         assert_eq!(broker.replicas().directories().next().unwrap().was_closed_cleanly(), is_clean);

@@ -4,14 +4,19 @@ use quorate_controller::{ControllerCommand, ControllerConfig, QuorumController, 
 use quorate_engine::SingleNode;
 use quorate_metadata::MetadataVersion;
 use quorate_protocol::records::{FeatureLevelRecord, VersionedRecord};
-use quorate_types::{IncarnationId, NodeId, Rng};
+use quorate_types::{DirectoryId, IncarnationId, NodeId, Rng};
 
 use crate::Broker;
 use crate::lifecycle::*;
 use crate::replicas::ReplicaStorageConfig;
 
 fn default_config(id: i32, rng: &mut Rng) -> LifecycleConfig {
-    LifecycleConfig::new(NodeId(id), "cluster", IncarnationId(rng.uuid()))
+    LifecycleConfig::new(
+        NodeId(id),
+        "cluster",
+        IncarnationId(rng.uuid()),
+        vec![DirectoryId(rng.uuid())],
+    )
 }
 
 #[test]
@@ -45,13 +50,6 @@ fn assert_brokers_register(config: ControllerConfig) {
 
         assert!(controller.state().broker(NodeId(id)).is_some(), "broker {id}: {response:?}");
     }
-}
-
-/// Otherwise the controller would consider the replicas of a restarted broker offline.
-#[test]
-fn the_default_directory_survives_a_restart() {
-    let mut rng = Rng::new(1);
-    assert_eq!(default_config(1, &mut rng).directories, default_config(1, &mut rng).directories);
 }
 
 /// Otherwise a controller with a manager would reject its first registration.

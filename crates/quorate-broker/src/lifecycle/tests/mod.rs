@@ -31,7 +31,7 @@ struct TestBroker {
 
 impl TestBroker {
     fn new() -> TestBroker {
-        let mut config = LifecycleConfig::new(NodeId(1), "cluster", INCARNATION);
+        let mut config = LifecycleConfig::new(NodeId(1), "cluster", INCARNATION, Vec::new());
         config.features.remove(Features::TABLES);
         config.directories = vec![directory(9), directory(3)];
         TestBroker {
@@ -558,7 +558,7 @@ fn a_broker_stops_instead_of_publishing_an_unsupported_level() {
     let mut image = MetadataImage::default();
     MetadataStateMachine::apply(&mut image, &VersionedRecord::new(0, level), Offset(0)).unwrap();
 
-    let config = LifecycleConfig::new(NodeId(1), "cluster", INCARNATION);
+    let config = LifecycleConfig::new(NodeId(1), "cluster", INCARNATION, Vec::new());
     let storage = crate::replicas::ReplicaStorageConfig::new(vec![(directory(9), "data".into())]);
     let mut broker = crate::Broker::new(config, Default::default(), storage);
     broker.publish_image(at(0), image, Offset(1));

@@ -48,7 +48,7 @@ struct Simulation {
 
 impl Simulation {
     fn new() -> Simulation {
-        let mut config = LifecycleConfig::new(NodeId(1), "cluster", INCARNATION);
+        let mut config = LifecycleConfig::new(NodeId(1), "cluster", INCARNATION, Vec::new());
         config.registration_timeout = Duration::from_secs(100_000);
         Simulation {
             broker: BrokerLifecycleManager::new(config),

@@ -18,7 +18,9 @@ use quorate::types::NodeId;
 use quorate_controller::__private::{OwnerCandidates, SuccessorSearch, WorkerRank};
 
 use super::super::controller_args::ControllerArgs;
-use super::super::rebalance::{drain_obstacles, has_kafka_brokers, name_partitions};
+use super::super::rebalance::{
+    drain_obstacles, has_kafka_brokers, name_partitions, single_replica_note,
+};
 use crate::output::{self, ErrorLines};
 
 /// How long a drain shows no progress before the command asks the controller why. The controller
@@ -120,6 +122,13 @@ fn announce_mark(
     let is_worker = image.worker(id).is_some();
     let moves_replicas =
         !is_worker && mark == BrokerMark::Drain && image.drain_progress(id).replicas > 0;
+    if moves_replicas {
+        let topics = image.topics();
+        let single = topics.replicas_on(id).filter(|(_, partition)| partition.replicas.len() == 1);
+        let single =
+            single.filter_map(|(key, _)| Some((&**topics.by_id(key.topic)?.name(), key.index)));
+        single_replica_note(Some(image), single).into_iter().for_each(output::print_progress);
+    }
 
     // The planner of `rebalance` has other rules than the controller. For example, it refuses to
     // move anything in an outage, in which a drain is the operator's override.

@@ -45,7 +45,7 @@ use self::execute::PlanExecution;
 pub use self::plan::join_ids;
 use self::plan::{PlanOptions, RebalancePlan};
 pub use self::removal::drain_obstacles;
-pub use self::report::name_partitions;
+pub use self::report::{name_partitions, single_replica_note};
 use self::source::{ClusterSource, NO_CONTROLLERS};
 pub use self::source::{has_kafka_brokers, kafka_brokers};
 use self::volumes::Volumes;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytesize::ByteSize;
+use quorate::metadata::MetadataImage;
 use quorate::placement::rebalance::Measure;
 use serde::Serialize;
 
@@ -182,6 +183,31 @@ fn is_balanced(amounts: &[u64], measure: Measure) -> bool {
     }
 }
 
+/// Warns that these partitions refuse writes while their only replica moves. The copy counts as a
+/// second replica, so a minimum ISR of 2 applies until it is in sync. Without an image, the minimum
+/// is not known.
+pub fn single_replica_note<'a>(
+    image: Option<&MetadataImage>,
+    partitions: impl Iterator<Item = (&'a str, i32)>,
+) -> Option<String> {
+    const KEY: &str = "min.insync.replicas";
+    let has_minimum_of_one = |topic: &str| {
+        let configs = image.map(MetadataImage::configs);
+        let stored = configs.and_then(|it| it.topic_config(topic, KEY).or(it.cluster_config(KEY)));
+        stored.is_some_and(|value| value.trim() == "1")
+    };
+
+    let affected = partitions.filter(|(topic, _)| !has_minimum_of_one(topic));
+    let names: Vec<String> = affected.map(|(topic, index)| format!("{topic}-{index}")).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "While its only replica moves, a partition with a minimum ISR above 1 refuses writes with acks=all: {}. To \
+             avoid that, first run `quorate configs --topic NAME --set {KEY}=1`.",
+            name_partitions(&names)
+        )
+    })
+}
+
 /// What else the plan does, and what it cannot do.
 fn notes(cluster: &ClusterLayout, plan: &RebalancePlan, options: &PlanOptions<'_>) -> Vec<String> {
     let mut notes: Vec<_> =
@@ -212,6 +238,13 @@ fn notes(cluster: &ClusterLayout, plan: &RebalancePlan, options: &PlanOptions<'_
             "The reassignment of {name} to brokers {old:?} cannot finish: {reason}."
         ));
     }
+    let changed = plan.changed_partitions.iter().map(|at| (*at, &cluster.partitions[*at].replicas));
+    let single = changed.filter(|(at, old)| old.len() == 1 && **old != plan.replicas[*at]);
+    let single = single.map(|(at, _)| {
+        (&*cluster.topics[cluster.partitions[at].topic], cluster.partitions[at].index)
+    });
+    notes.extend(single_replica_note(cluster.image.as_ref(), single));
+
     if !plan.moving_partitions.is_empty() {
         let moving = plan.moving_partitions.len();
         notes

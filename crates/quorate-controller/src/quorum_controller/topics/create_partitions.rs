@@ -1,8 +1,8 @@
 //! CreatePartitions adds partitions to existing topics.
 
 use quorate_engine::EarlyReturn;
-use quorate_metadata::AclOperation;
 use quorate_metadata::authorizer::ClientAuthorizer;
+use quorate_metadata::{AclOperation, MetadataImage};
 use quorate_protocol::messages::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic,
     CreatePartitionsTopicResult,
@@ -95,9 +95,28 @@ fn add_partitions(
     quota: &mut ControllerMutationQuota,
 ) -> Result<(), ItemError> {
     let count = count_new_partitions(proposal.state(), request)?;
+    check_clients_are_kafkas(controller, proposal.state())?;
     quota.take_quota_tokens(proposal, count)?;
 
     controller.replication().add_partitions(proposal, cache, request)
+}
+
+/// Kafka's clients expect that a topic can grow. The clients of a store find a key by its hash and
+/// the number of partitions, so after a change they would deny that most keys exist.
+fn check_clients_are_kafkas(
+    controller: &QuorumController,
+    image: &MetadataImage,
+) -> Result<(), ApiError> {
+    if controller.config().create_partitions_enable
+        || image.brokers().any(|broker| !broker.endpoints.is_empty())
+    {
+        return Ok(());
+    }
+
+    let message = "No node has a Kafka listener, so this topic may belong to a store. More \
+                   partitions would change the partition of most keys, and move no data. If your \
+                   program can cope with that, set quorate.create.partitions.enable on the controllers.";
+    Err(ApiError::new(ErrorCode::PolicyViolation, message))
 }
 
 fn create_partitions_result(

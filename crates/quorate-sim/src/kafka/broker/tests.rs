@@ -39,7 +39,7 @@ fn partition_id(topic: u8, index: i32) -> PartitionId {
 
 /// Broker 1, which the controller has registered.
 fn registered_broker() -> Broker {
-    let config = LifecycleConfig::new(LOCAL_BROKER, "cluster", IncarnationId(uuid(1)));
+    let config = LifecycleConfig::new(LOCAL_BROKER, "cluster", IncarnationId(uuid(1)), Vec::new());
     let storage = ReplicaStorageConfig::new(vec![(DirectoryId(uuid(1)), PathBuf::new())]);
     let mut broker = Broker::new(config, MetadataCacheConfig::default(), storage);
 

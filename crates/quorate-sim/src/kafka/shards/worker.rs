@@ -336,7 +336,8 @@ fn node_config(id: NodeId, spec: &ClusterSpec, rng: &mut Rng) -> BrokerNodeConfi
     let local = ReplicaKey::new(ANONYMOUS_REPLICA_ID, None);
     let servers = bootstrap_addresses(&spec.controllers);
 
-    let mut lifecycle = LifecycleConfig::new(id, &spec.cluster_id, IncarnationId(rng.uuid()));
+    let mut lifecycle =
+        LifecycleConfig::new(id, &spec.cluster_id, IncarnationId(rng.uuid()), Vec::new());
     lifecycle.program_levels = spec.controller.program_levels();
     lifecycle.registration_timeout = REGISTRATION_TIMEOUT;
     lifecycle.controlled_shutdown_timeout = spec.session_timeout;

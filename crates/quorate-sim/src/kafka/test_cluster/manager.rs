@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_controller::ApiError;
 use quorate_controller::manager::{Manager, decode_response, encode_request, is_transient};
+use quorate_protocol::extensions::{Extension, ManagerCallId};
 use quorate_protocol::messages::{Request, Response};
 use quorate_types::{ErrorCode, NodeId};
 
@@ -28,7 +29,11 @@ impl TestCluster {
         &mut self,
         request: &M::Request,
     ) -> Result<M::Response, ApiError> {
-        let request = Request::from(encode_request::<M>(request, CALL_TIMEOUT)?);
+        let mut request = encode_request::<M>(request, CALL_TIMEOUT)?;
+        self.last_manager_call += 1;
+        ManagerCallId { sequence: self.last_manager_call, ..Default::default() }
+            .add_to(&mut request.unknown_tags);
+        let request = Request::from(request);
         let deadline = self.now() + CALL_TIMEOUT;
 
         let message = "no active controller with a manager has responded";

@@ -132,6 +132,7 @@ pub struct TestCluster {
     simulation: Simulation<TestNodes>,
     last_conn: u64,
     last_correlation_id: i32,
+    last_manager_call: i64,
 }
 
 /// The machines.
@@ -146,7 +147,7 @@ impl TestCluster {
     pub fn empty_with_seed(seed: u64) -> TestCluster {
         let nodes = TestNodes::new(Rng::new(seed));
         let simulation = Simulation::new(nodes, TIMING, Rng::new(seed), RunHistory::new(false));
-        TestCluster { simulation, last_conn: 0, last_correlation_id: 0 }
+        TestCluster { simulation, last_conn: 0, last_correlation_id: 0, last_manager_call: 0 }
     }
 
     /// The voters of a dynamic quorum and brokers, which have just started. Their ids are those of

@@ -433,8 +433,13 @@ impl BrokerSpec {
             port: listener.spec.endpoint.port,
             security_protocol: listener.spec.security.security_protocol(),
         });
-        let mut lifecycle =
-            LifecycleConfig::new(self.node, &self.cluster_id, IncarnationId(rng.uuid()));
+        // The broker registers the directories of its storage.
+        let mut lifecycle = LifecycleConfig::new(
+            self.node,
+            &self.cluster_id,
+            IncarnationId(rng.uuid()),
+            Vec::new(),
+        );
         lifecycle.listeners = listeners.collect();
         lifecycle.program_levels = self.program_levels;
         lifecycle.address = self.address.clone();

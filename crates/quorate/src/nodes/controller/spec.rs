@@ -141,6 +141,8 @@ pub struct ControllerSpec {
     pub(crate) client_security: ClientSecurity,
     /// `None` if the directory must be formatted.
     pub(crate) start_mode: Option<StartMode>,
+    /// How the operator permits this controller to bootstrap a cluster.
+    pub(crate) bootstrap_setting: &'static str,
     /// Whether the bootstrap servers are controllers 1, 2 and so on.
     pub(super) is_from_addresses: bool,
     /// The sockets of the first listeners.
@@ -160,7 +162,8 @@ pub struct ControllerSpec {
 impl ControllerSpec {
     /// One of the controllers at these addresses: `host:port`, separated by commas. The first
     /// address belongs to controller 1, the second to controller 2, and so on. All controllers need
-    /// the same list. The directory needs no formatting.
+    /// the same list. The directory needs no formatting. Unless all addresses are on loopback, a
+    /// new cluster begins when you start controller 1 once with [`StartMode::BootstrapOrJoin`].
     ///
     /// # Errors
     /// If an address is invalid or repeated, or the list has no address for `node`.
@@ -191,7 +194,7 @@ impl ControllerSpec {
         // A controller that has lost its disk takes the place of its old directory among the
         // voters.
         spec.raft.auto_join = true;
-        Ok(spec.with_start_mode(StartMode::BootstrapOrJoin))
+        Ok(spec.with_start_mode(StartMode::Auto))
     }
 
     /// The only controller of its cluster, for a laptop or a test; see [`StartMode::Standalone`].
@@ -247,6 +250,7 @@ impl ControllerSpec {
             applies_dynamic_connection_limits: true,
             status_page_names: None,
             start_mode: None,
+            bootstrap_setting: "StartMode::BootstrapOrJoin",
             is_from_addresses: false,
             sockets: Vec::new(),
             event_handler: EventHandler::default(),

@@ -54,7 +54,7 @@ impl ControllerSpec {
     ///
     /// | The directory | The other controllers | The controller |
     /// |---|---|---|
-    /// | is empty | are all empty | bootstraps the cluster with them |
+    /// | is empty | are all empty | waits for a permission to bootstrap, unless all are on loopback |
     /// | is empty | have a cluster | joins it, and becomes a voter when it has the log |
     /// | is empty | do not all respond | waits without a time limit, and logs for whom |
     /// | belongs to a cluster, or was written by `quorate recover` | | continues in that cluster |
@@ -284,6 +284,7 @@ impl ControllerSpec {
             cluster_id: self.cluster_id(),
             peers,
             mode,
+            bootstrap_setting: self.bootstrap_setting,
             features: default_features(),
         };
         let (files, discovery) =
@@ -354,6 +355,7 @@ impl ControllerSpec {
             None => {}
         }
         settings.bootstrap_records.get_or_insert_with(startup::default_bootstrap_records);
+        startup::add_safe_defaults(&mut settings);
 
         let mut state =
             initial_raft_state(&files.recovered_state, self.static_voters.clone(), true)?;

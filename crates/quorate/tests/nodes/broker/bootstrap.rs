@@ -267,3 +267,29 @@ fn a_cluster_starts_under_sasl_and_tells_its_status_only_after_the_login() {
     let _third = wait_for_start(&runtime, start(3)).unwrap();
     assert_eq!(cluster_id(&log_dir(data.path(), 3)), cluster_id(&log_dir(data.path(), 1)));
 }
+
+#[tokio::test]
+async fn controllers_beyond_loopback_begin_a_cluster_only_with_the_permission() {
+    // A connection to the unspecified address reaches the sockets on loopback.
+    let data = tempfile::tempdir().unwrap();
+    let loopback = free_addresses();
+    let start = async |id: i32, mode| {
+        let addresses = loopback.replace("127.0.0.1", "0.0.0.0");
+        let own = loopback.split(',').nth(id as usize - 1).unwrap();
+        let spec = ControllerSpec::new(NodeId(id), log_dir(data.path(), id), &addresses).unwrap();
+        let spec = spec.with_socket(std::net::TcpListener::bind(own).unwrap());
+        spec.with_start_mode(mode).start().await.unwrap()
+    };
+
+    let first = start(1, StartMode::default()).await;
+    let others = [start(2, StartMode::default()).await, start(3, StartMode::default()).await];
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(others.iter().chain([&first]).all(|it| it.cluster_id().is_none()));
+    first.shutdown().await.unwrap();
+
+    let first = start(1, StartMode::BootstrapOrJoin).await;
+    for other in others {
+        other.watch().next().await.unwrap();
+        assert_eq!(other.cluster_id(), first.cluster_id());
+    }
+}

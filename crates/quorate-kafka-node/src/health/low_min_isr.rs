@@ -1,0 +1,79 @@
+//! Finds the topics that have three replicas, but acknowledge a record that only one of them has.
+//!
+//! Such a topic loses records with one disk, although its owner pays for three copies. Clusters
+//! that were created with Kafka's defaults have this minimum ISR without anybody's decision.
+
+use std::sync::Arc;
+
+use quorate_metadata::MetadataImage;
+
+use super::MAX_EXAMPLES;
+use super::partitions::{MIN_INSYNC_REPLICAS, parse_min_isr};
+
+/// A search of the topics of an image, in steps.
+#[derive(Debug)]
+pub(crate) struct LowMinIsrScan {
+    image: MetadataImage,
+    cluster_min_isr: usize,
+    found: Vec<Arc<str>>,
+    /// The topic at which the next step begins; `None` at the end.
+    next: Option<Arc<str>>,
+}
+
+impl LowMinIsrScan {
+    pub(crate) fn new(image: MetadataImage, default_min_isr: usize) -> LowMinIsrScan {
+        let stored = image.configs().cluster_config(MIN_INSYNC_REPLICAS).and_then(parse_min_isr);
+        let cluster_min_isr = stored.unwrap_or(default_min_isr);
+        LowMinIsrScan { image, cluster_min_isr, found: Vec::new(), next: Some("".into()) }
+    }
+
+    /// Checks at most `limit` more topics. Returns whether the search is complete.
+    pub(crate) fn run_step(&mut self, limit: usize) -> bool {
+        let Some(first) = self.next.take() else {
+            return true;
+        };
+
+        for (checked, topic) in self.image.topics().iter_from(&first).enumerate() {
+            if self.found.len() > MAX_EXAMPLES {
+                break;
+            }
+            if checked == limit {
+                self.next = Some(topic.name().clone());
+                return false;
+            }
+
+            let own = self.image.configs().topic_config(topic.name(), MIN_INSYNC_REPLICAS);
+            if own.and_then(parse_min_isr).unwrap_or(self.cluster_min_isr) == 1
+                && !topic.is_single_owner()
+                && topic.partition(0).is_some_and(|it| it.replicas.len() >= it.adding.len() + 3)
+            {
+                self.found.push(topic.name().clone());
+            }
+        }
+        true
+    }
+
+    /// The note for the operator, with the names that `is_visible` allows.
+    pub(crate) fn note(&self, is_visible: impl Fn(&str) -> bool) -> Option<String> {
+        if self.found.is_empty() {
+            return None;
+        }
+
+        let mut names: Vec<&str> = self.found.iter().map(|name| &**name).collect();
+        names.retain(|name| is_visible(name));
+        if let Some(last) = names.get_mut(MAX_EXAMPLES) {
+            *last = "…";
+        }
+        let names =
+            if names.is_empty() { String::new() } else { format!(" ({})", names.join(", ")) };
+
+        let is_known = self.image.features().is_elr_enabled();
+        let condition = if is_known { "" } else { ", unless the brokers' files raise it" };
+        let target = if self.cluster_min_isr == 1 { "--cluster" } else { "--topic NAME" };
+        Some(format!(
+            "Some topics{names} have three replicas but a minimum ISR of 1{condition}, so one lost \
+             disk can lose acknowledged records. Run `quorate configs {target} --set \
+             {MIN_INSYNC_REPLICAS}=2` while all brokers are up, because the change clears the ELRs."
+        ))
+    }
+}
