@@ -39,7 +39,11 @@ impl Replication for SimulatedReplicas {
 
     fn new_storage(files: Arc<dyn Vfs>) -> Replicas {
         // The simulator asks for fetches on its own, so nothing has to wake it.
-        Replicas::new(files, || {})
+        let mut replicas = Replicas::new(files, || {});
+
+        // Logs that lose their ends make the elections hardest.
+        replicas.syncs_appends = false;
+        replicas
     }
 
     fn with_replica<T>(

@@ -106,7 +106,11 @@ impl ReplicaLog for Log {
 
     fn append(&mut self, entries: &[LogEntry]) -> io::Result<()> {
         self.entries.extend_from_slice(entries);
-        Ok(())
+        self.sync()
+    }
+
+    fn syncs_appends(&self) -> bool {
+        true
     }
 
     fn truncate(&mut self, end: Offset) -> io::Result<()> {

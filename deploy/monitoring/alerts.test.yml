@@ -130,7 +130,7 @@ tests:
         alertname: QuoratePartitionsOffline
         exp_alerts:
           - exp_labels: {job: quorate, severity: critical}
-            exp_annotations: {summary: "Partitions without a leader: 2."}
+            exp_annotations: {summary: "Partitions without a leader: 2. `quorate health` gives the reason, and `quorate topics elect` ends a wait for an operator."}
       - eval_time: 65s
         alertname: QuoratePartitionsBelowMinIsr
         exp_alerts:

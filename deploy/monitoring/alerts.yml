@@ -126,7 +126,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Partitions without a leader: {{ $value }}."
+          summary: "Partitions without a leader: {{ $value }}. `quorate health` gives the reason, and `quorate topics elect` ends a wait for an operator."
 
       - alert: QuoratePartitionsBelowMinIsr
         expr: |

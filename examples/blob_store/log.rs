@@ -131,6 +131,10 @@ impl ReplicaLog for Log {
         self.sync()
     }
 
+    fn syncs_appends(&self) -> bool {
+        true
+    }
+
     fn truncate(&mut self, end: Offset) -> io::Result<()> {
         self.rewrite(self.start, |entry| entry.end <= end)
     }

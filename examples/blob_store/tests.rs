@@ -10,7 +10,7 @@ use quorate::controller::manager::ManagerHarness;
 use quorate::metadata::PartitionId;
 use quorate::protocol::messages::CreateTopicsRequest;
 use quorate::protocol::messages::create_topics::CreatableTopic;
-use quorate::storage::vfs::{OsVfs, Vfs};
+use quorate::storage::vfs::{Crash, MemVfs, OsVfs, Vfs};
 use quorate::types::{LeaderEpoch, NodeId, Rng, TopicId, WallTime};
 use quorate_sim::RunOptions;
 use quorate_sim::data::{self, Replication};
@@ -42,11 +42,23 @@ fn a_bucket_is_placed_on_ssds_and_expires() {
 }
 
 #[test]
+fn the_log_conforms_under_power_failures() {
+    let files = MemVfs::new();
+    let dir = conformance::directory("/data", false);
+    files.create_dir_all(dir.path()).unwrap();
+    let open = |name: &str| {
+        files.crash(Crash::LoseUnsynced);
+        Log::open(Arc::new(files.clone()), &dir, dir.path().join(name))
+    };
+    ReplicaLogSuite::new().check(open).unwrap();
+}
+
+#[test]
 fn the_log_conforms_on_real_files() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = conformance::directory(temporary.path(), false);
     let open = |name: &str| Log::open(Arc::new(OsVfs), &dir, dir.path().join(name));
-    ReplicaLogSuite::new().syncs_appends().check(open).unwrap();
+    ReplicaLogSuite::new().check(open).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -121,15 +133,16 @@ fn slow_no_repair_loses_an_acknowledged_blob() {
         let report = data::run::<Simulated>(seed, options);
         assert!(report.violation.is_none(), "{report}");
 
-        // In these runs an operator also forces elections, which give up blobs on purpose.
+        // In some of these runs an operator forces elections, which give up blobs on purpose.
         let lost = report.stats.lost;
-        assert!(report.stats.replaced_replicas > 0 && lost.total() == lost.forced, "{report}");
+        let given_up = if report.stats.forced_elections > 0 { lost.forced } else { 0 };
+        assert!(report.stats.replaced_replicas > 0 && lost.total() == given_up, "{report}");
     }
 }
 
 #[test]
 #[ignore = "takes minutes, even with --profile simulation"]
-fn only_ambiguous_blobs_are_lost_in_2000_histories() {
+fn only_an_operator_gives_up_blobs_in_2000_histories() {
     let mut lost = data::LostWrites::default();
     let mut elections = 0;
     let mut snapshots = 0;

@@ -31,6 +31,8 @@ pub struct PartitionLog {
     file: Option<Arc<dyn VfsFile>>,
     /// Whether this process has made the file's entry in its directory durable.
     is_name_synced: bool,
+    /// Whether each append is synced, as it is by default.
+    pub syncs_appends: bool,
     summary: Summary,
 }
 
@@ -110,7 +112,15 @@ impl ReplicaLog for PartitionLog {
             self.file()?.write_at(self.summary.size, &entry.data)?;
             self.summary.add(&header);
         }
+
+        if self.syncs_appends {
+            self.sync()?;
+        }
         Ok(())
+    }
+
+    fn syncs_appends(&self) -> bool {
+        self.syncs_appends
     }
 
     /// Removes the batch that contains `offset`, and all later ones. This reads the whole file
@@ -160,7 +170,14 @@ impl PartitionLog {
         was_closed_cleanly: bool,
     ) -> io::Result<PartitionLog> {
         let summary = Summary::default();
-        let mut log = PartitionLog { files, path, file: None, is_name_synced: false, summary };
+        let mut log = PartitionLog {
+            files,
+            path,
+            file: None,
+            is_name_synced: false,
+            syncs_appends: true,
+            summary,
+        };
         let length = match log.files.open(&log.path, OpenMode::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(log),
             opened => opened?.len()?,

@@ -42,6 +42,9 @@ pub struct Replicas {
     on_assign: Arc<dyn Fn() + Send + Sync>,
     /// The bytes that the broker may use in each directory, if it shares the disk with others.
     pub capacity: Option<u64>,
+    /// Whether each append is synced, as it is by default. Kafka does not sync, so a power failure
+    /// of all its replicas can lose acknowledged records.
+    pub syncs_appends: bool,
 }
 
 /// The library calls these methods, one at a time.
@@ -127,7 +130,13 @@ impl ReplicaStorage for Replicas {
 impl Replicas {
     /// Creates an empty set. `on_assign` is called whenever there may be something new to fetch.
     pub fn new(files: Arc<dyn Vfs>, on_assign: impl Fn() + Send + Sync + 'static) -> Replicas {
-        Replicas { files, by_id: Arc::default(), on_assign: Arc::new(on_assign), capacity: None }
+        Replicas {
+            files,
+            by_id: Arc::default(),
+            on_assign: Arc::new(on_assign),
+            capacity: None,
+            syncs_appends: true,
+        }
     }
 
     /// The replica of a partition.
@@ -260,7 +269,8 @@ impl Replicas {
         }
 
         let path = directory.path().join(file_name(id));
-        let log = PartitionLog::open(self.files.clone(), path, directory.was_closed_cleanly())?;
+        let mut log = PartitionLog::open(self.files.clone(), path, directory.was_closed_cleanly())?;
+        log.syncs_appends = self.syncs_appends;
         let replica = PartitionReplica::new(id, directory, log);
         let replica = Arc::new(Mutex::new(KafkaReplica { replica }));
         self.by_id.write().insert(id, replica.clone());

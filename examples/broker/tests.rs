@@ -149,10 +149,12 @@ fn an_unknown_producer_starts_at_any_sequence_unless_it_may_overtake_a_batch() {
 fn the_log_conforms() {
     let files = MemVfs::new();
     files.create_dir_all(Path::new("/data")).unwrap();
+    files.sync_dir(Path::new("/")).unwrap();
     quorate::broker::replicas::conformance::ReplicaLogSuite::new()
         .cases(3)
         .entries(|entry| log_entry(&batch(1, 0, 0).with_position(entry.offset, entry.epoch)))
         .check(|name| {
+            files.crash(quorate::storage::vfs::Crash::LoseUnsynced);
             PartitionLog::open(Arc::new(files.clone()), Path::new("/data").join(name), false)
         })
         .unwrap();

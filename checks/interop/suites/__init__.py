@@ -15,6 +15,7 @@ from .kubernetes import KubernetesSuite
 from .kubernetes_tenants import KubernetesTenantsSuite
 from .linearizability import LinearizabilitySuite
 from .lost_disks import LostDisksSuite
+from .power_failures import PowerFailuresSuite
 from .malformed import MalformedSuite
 from .mixed import MixedSuite
 from .monitoring import MonitoringSuite
@@ -38,5 +39,5 @@ SUITES = [
     ToolsSuite, OperatorsSuite, CrashesSuite, CrashedBrokersSuite, StaticSuite, SecuritySuite, ContainersSuite,
     RecordsSuite, RebalanceSuite, MonitoringSuite, StatusPageSuite, VerdictsSuite, FilesSuite, TortureSuite,
     AttackSuite, BatchesSuite, LinearizabilitySuite, UpgradesSuite, SiteFilesSuite, KubernetesSuite,
-    KubernetesTenantsSuite, TakeoverSuite, LostDisksSuite, DrainsSuite, TenantLimitsSuite,
+    KubernetesTenantsSuite, TakeoverSuite, LostDisksSuite, PowerFailuresSuite, DrainsSuite, TenantLimitsSuite,
 ]  # fmt: skip

@@ -90,12 +90,15 @@ class CrashedBrokersSuite:
 
     @step("closed connections fence nobody, and the probes leave no line in a broker's log", needs=["start"])
     def closed_connections(self):
+        # After the start, one probe shows that the broker listens, and one that its logs can be read.
+        time.sleep(WATCH_SECONDS)
+        probes = self.broker_proxy.accepted_count
         time.sleep(WATCH_SECONDS * 2)
         log = self.brokers[DIRECT].server.text()
-        check(self.broker_proxy.accepted_count == 1, f"{self.broker_proxy.accepted_count} probes of a healthy broker")
+        check(2 <= probes == self.broker_proxy.accepted_count, f"{probes} probes of a healthy broker, and then more")
 
         self.close_connections_to_controller()
-        check(self.broker_proxy.accepted_count > 1, "the broker was not probed again")
+        check(self.broker_proxy.accepted_count > probes, "the broker was not probed again")
         self.check_fencings([])
 
         # The broker logs that it has lost its connections to the controller.

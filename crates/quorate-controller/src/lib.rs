@@ -184,8 +184,14 @@ pub mod __private {
     pub use crate::quorum_controller::error_responses::{
         error_response, no_authorizer_error, response_if_empty,
     };
-    pub use crate::replication::election_reasons::{MissingLeader, explain_missing_leader};
+    pub use crate::quorum_controller::with_log_reader;
+    pub use crate::replication::election_reasons::{
+        MissingLeader, explain_missing_leader, unreadable_brokers,
+    };
     pub use crate::replication::log_epochs::LogEpochs;
+    pub use crate::replication::log_reads::{
+        LogRead, LogReadError, LogReadResult, LogReader, WantedLog,
+    };
     pub use crate::shards::candidates::{NoOwner, OwnerCandidates};
     pub use crate::shards::health::worker::WorkerRank;
     pub use crate::shards::successors::{SuccessorSearch, describe_topic};

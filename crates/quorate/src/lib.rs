@@ -153,6 +153,7 @@ pub mod routing;
 #[cfg(feature = "properties")]
 pub mod settings;
 pub mod shards;
+mod stock_logs;
 
 pub use manager_client::{ManagerCallError, ManagerClient};
 #[cfg(feature = "tls")]
@@ -265,6 +266,8 @@ pub mod tls {
 pub mod __private {
     use quorate_metadata::MetadataImage;
     use quorate_node::recovery::RecoveryPlan;
+
+    pub use crate::stock_logs::{StockBroker, StockLog};
 
     /// Recovers a controller in memory, and returns its metadata once it has committed.
     pub fn rehearse_recovery(

@@ -25,6 +25,7 @@ pub(super) struct LogDescription {
     pub start: Offset,
     /// Newest first.
     pub last_epochs: Vec<EpochEnd>,
+    pub is_durable: bool,
 }
 
 #[derive(Debug, Default)]
@@ -57,6 +58,7 @@ impl LogReporter {
             leader_epoch: leader_epoch.0,
             start: log.map_or(0, |log| log.start.0),
             epochs: log.map(|log| log.last_epochs.iter().map(to_wire).collect()),
+            is_durable: log.is_some_and(|log| log.is_durable),
             ..Default::default()
         };
 

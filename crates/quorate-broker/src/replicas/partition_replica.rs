@@ -202,6 +202,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             description.get_or_init(|| LogDescription {
                 start: self.log.start().offset,
                 last_epochs: self.log.epoch_ends().take(LogReport::MAX_EPOCHS).collect(),
+                is_durable: self.log.syncs_appends(),
             });
         }
 
@@ -214,11 +215,15 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     /// change entries returns an error, so that a late `trim` cannot bring back a removed file.
     ///
     /// # Errors
-    /// The error of [`ReplicaLog::sync`].
+    /// The error of [`ReplicaLog::sync`]. It also fails the directory, so the stop does not count
+    /// as clean, whatever the caller does with the error.
     pub fn close(&mut self) -> io::Result<()> {
         self.set_role(ReplicaRole::Idle);
         self.is_closed = true;
-        self.log.sync()?;
+        if let Err(error) = self.log.sync() {
+            self.directory.fail(format_args!("{}: {error}", self.name));
+            return Err(error);
+        }
 
         let closed = ClosedReplica { end: self.log.end(), high_watermark: self.high_watermark };
         self.directory.on_replica_closed(self.partition, closed);

@@ -152,6 +152,16 @@ pub trait ReplicaLog {
     /// See [the trait](Self#errors).
     fn sync(&mut self) -> io::Result<()>;
 
+    /// Whether [`append`](Self::append) makes its entries durable before it returns, so that no
+    /// crash loses an acknowledged entry. The default is `false`.
+    ///
+    /// After all replicas have crashed, the controller trusts a last leader that says so, and stops
+    /// waiting for the other replicas after a timeout. Otherwise it waits for each of them, because
+    /// any may hold the only copy of an entry.
+    fn syncs_appends(&self) -> bool {
+        false
+    }
+
     /// The position before which all entries are removed. Store both of its fields: a log without
     /// entries has no other record of its end and its epoch.
     fn start(&self) -> LogPosition {

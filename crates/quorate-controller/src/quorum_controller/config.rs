@@ -78,7 +78,7 @@ pub struct ControllerConfig {
     /// election are tried again.
     pub unclean_election_interval: Duration,
     /// `quorate.unclean.recovery.timeout.ms`: how long an election that compares the logs of a
-    /// partition waits for replicas that are down.
+    /// partition waits for replicas that are down, if the last leader's log is durable.
     pub unclean_recovery_timeout: Duration,
     /// Switches the repair of replicas on: a broker that is down for this long counts as dead, and
     /// the controller moves the replicas off dead and draining brokers. From one second to one day.

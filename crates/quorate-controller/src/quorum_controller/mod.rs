@@ -24,6 +24,7 @@ use quorate_metadata::{
     AclOperation, Features, InvalidRecord, MetadataImage, MetadataStateMachine,
 };
 use quorate_placement::ReplicaPlacer;
+use quorate_protocol::extensions::{BrokerSession, Extension};
 use quorate_protocol::messages::controller_registration::Feature;
 use quorate_protocol::messages::{ControllerRegistrationRequest, Request, Response};
 use quorate_protocol::records::{MetadataRecord, VersionedRecord};
@@ -35,6 +36,7 @@ use crate::cluster::ClusterControlManager;
 use crate::configuration::TopicConfigResolver;
 use crate::plugins::timer::{Clock, Operation, PluginTime, PluginTimer, TimedPlacer};
 use crate::replication::ReplicationControlManager;
+use crate::replication::log_reads::LogReader;
 use crate::{
     ApiError, ControllerCommand, ControllerConfig, ControllerContext, ControllerSoftState,
     ControllerTask, ManagerState, RequestContext, TopicRules,
@@ -103,6 +105,12 @@ pub struct QuorumController {
     /// if it began in an earlier leadership.
     pub(crate) running_plans: Arc<()>,
     min_isr_warning: Once,
+    log_reader: Option<LogReader>,
+}
+
+/// Lets the elections of a controller compare the logs of stock brokers.
+pub fn with_log_reader(controller: QuorumController, reader: LogReader) -> QuorumController {
+    QuorumController { log_reader: Some(reader), ..controller }
 }
 
 impl QuorumController {
@@ -127,6 +135,7 @@ impl QuorumController {
             timer,
             running_plans,
             min_isr_warning: Once::new(),
+            log_reader: None,
         }
     }
 
@@ -135,7 +144,9 @@ impl QuorumController {
     /// warning. No decision depends on this clock.
     #[must_use]
     pub fn with_clock(self, clock: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
-        QuorumController::from_parts(self.cluster_id, self.config, Some(Arc::new(clock)))
+        let timed =
+            QuorumController::from_parts(self.cluster_id, self.config, Some(Arc::new(clock)));
+        QuorumController { log_reader: self.log_reader, ..timed }
     }
 
     /// The [measured](Self::with_clock) times of the plugins that have run, by name: `placer`,
@@ -375,6 +386,21 @@ impl CommandHandler for QuorumController {
             return dispatch::reject(proposal, command, &error);
         }
 
+        // A data node may register any address, so only a broker with the permission of a stock
+        // broker is trusted with a login. Only our own lifecycle asks for its session, and such a
+        // broker may serve any protocol.
+        if let Request::BrokerHeartbeat(heartbeat) = &command.request
+            && self.log_reader.is_some()
+            && let Some(broker) = proposal.state().broker(NodeId(heartbeat.broker_id))
+            && broker.epoch.0 == heartbeat.broker_epoch
+        {
+            let id = broker.id;
+            let is_readable = !broker.endpoints.is_empty()
+                && BrokerSession::find_in(&heartbeat.unknown_tags).is_none()
+                && authorizer.allows_cluster(AclOperation::CLUSTER_ACTION);
+            proposal.soft_state_mut().managers.reported_logs.set_readable(id, is_readable);
+        }
+
         let handle = || dispatch::handle_request(self, proposal, command, &authorizer);
         self.timer
             .time_request(Operation::Request(command.request.key(), &context.principal), handle)
@@ -405,7 +431,9 @@ impl CommandHandler for QuorumController {
     }
 
     fn tasks(&self) -> Vec<(ControllerTask, Duration)> {
-        tasks::first_runs(&self.config)
+        let mut tasks = tasks::first_runs(&self.config);
+        tasks.extend(self.log_reader.as_ref().map(|_| (ControllerTask::ReadLogs, Duration::ZERO)));
+        tasks
     }
 
     fn run_task(
@@ -487,11 +515,10 @@ impl CommandHandler for QuorumController {
 /// A clone has the same settings, for another node.
 impl Clone for QuorumController {
     fn clone(&self) -> QuorumController {
-        QuorumController::from_parts(
-            self.cluster_id.clone(),
-            self.config.clone(),
-            self.timer.clock.clone(),
-        )
+        let clock = self.timer.clock.clone();
+        let clone =
+            QuorumController::from_parts(self.cluster_id.clone(), self.config.clone(), clock);
+        QuorumController { log_reader: self.log_reader.clone(), ..clone }
     }
 }
 

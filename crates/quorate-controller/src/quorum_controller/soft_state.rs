@@ -8,6 +8,7 @@ use crate::client_quotas::ControllerMutationQuotaManager;
 use crate::delegation_tokens::TokenIdsBySecret;
 use crate::manager::applied_calls::AppliedCalls;
 use crate::manager::leader_state::UserLeaderState;
+use crate::replication::log_reads::LogReads;
 use crate::{ControllerConfig, ManagerState};
 
 /// The state that a controller has only while it is active. Read it with
@@ -24,6 +25,7 @@ pub struct ControllerSoftState {
     pub balancer: BalancerState,
     pub(crate) user_state: UserLeaderState,
     pub(crate) applied_calls: AppliedCalls,
+    pub(crate) log_reads: LogReads,
 }
 
 impl ControllerSoftState {
@@ -43,6 +45,7 @@ impl ControllerSoftState {
             balancer: BalancerState::default(),
             user_state: UserLeaderState::new(now),
             applied_calls: AppliedCalls::from_image(image, now),
+            log_reads: LogReads::default(),
         }
     }
 }

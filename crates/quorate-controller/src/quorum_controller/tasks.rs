@@ -8,6 +8,7 @@ use quorate_protocol::records::NoOpRecord;
 use super::Proposal;
 use crate::manager::applied_calls;
 use crate::records::version_0_record;
+use crate::replication::log_reads;
 use crate::{ControllerConfig, QuorumController, balancer, delegation_tokens, features, manager};
 
 /// The delay before the next run of a sweep that has stopped at its limit.
@@ -38,6 +39,8 @@ pub enum ControllerTask {
     EnableTables,
     /// Forgets the calls of a manager that no client retries any more.
     ExpireManagerCalls,
+    /// Reads the logs of stock brokers for the elections that compare them. Only a full node can.
+    ReadLogs,
 }
 
 /// The tasks of the cluster and replication managers, each with the delay of its first run.
@@ -102,6 +105,11 @@ pub(super) fn run(
             }
             Ok(config.leader_imbalance_check_interval)
         }
+
+        ControllerTask::ReadLogs => match &controller.log_reader {
+            Some(reader) => log_reads::run_task(controller, reader, proposal).map(Some),
+            None => Ok(None),
+        },
 
         ControllerTask::ManagerTick => manager::run_tick(controller, proposal),
 

@@ -284,7 +284,11 @@ impl<'a> PartitionChangeBuilder<'a> {
         if elected.unclean {
             self.target_isr = NodeList::from_slice(&[leader]);
             self.target_elr.clear();
-            if self.partition.leader_recovery != LeaderRecovery::Recovering {
+
+            // This state raises the alarms, so it is omitted if nothing can have been lost.
+            if self.partition.leader_recovery != LeaderRecovery::Recovering
+                && !recovery.is_lossless(leader)
+            {
                 record.leader_recovery_state = LeaderRecovery::Recovering.to_wire();
             }
         } else if self.target_elr.contains(&leader) {

@@ -49,6 +49,14 @@ pub fn explain_missing_leader(
     let is_registered = |node: &NodeId| image.broker(*node).is_some();
     let complete: Vec<NodeId> = recovery.complete_replicas().filter(is_registered).collect();
     let are_all_empty = recovery.replicas().all(|node| partition.is_presumed_empty(node));
+    let has_new_disk = recovery.replicas().any(|node| partition.is_presumed_empty(node));
+
+    let unreadable = recovery.replicas().filter_map(|node| {
+        let error = &recovery.read_failure(node)?.error;
+        Some(format!("the controller cannot read the log of broker {node}: {error}"))
+    });
+    let unreadable: Vec<String> = unreadable.collect();
+    let mut down: Vec<NodeId> = Vec::new();
 
     let wait = |what: String| (format!("waits for {what}"), false);
     let refer = |why: &str| (format!("needs an operator, because {why}"), true);
@@ -57,6 +65,10 @@ pub fn explain_missing_leader(
         (RecoveryDecision::WaitForCompleteReplica | RecoveryDecision::CannotCompare, _)
             if !complete.is_empty() =>
         {
+            if !complete.iter().any(|node| recovery.is_running(*node)) {
+                let is_down = |node: &NodeId| !recovery.is_running(*node);
+                down.extend(recovery.replicas().filter(is_down));
+            }
             wait(format!("a complete log on {}", name_brokers(&complete, "or")))
         }
         (_, Some(leader)) if image.broker(leader).is_none() => refer(&format!(
@@ -64,9 +76,17 @@ pub fn explain_missing_leader(
                  disk, start it again"
         )),
         (RecoveryDecision::WaitFor(nodes), _) if nodes.is_empty() => wait("any replica".to_owned()),
+        (RecoveryDecision::WaitFor(_), _) if !unreadable.is_empty() => {
+            refer(&unreadable.join("; "))
+        }
         (RecoveryDecision::WaitFor(nodes), _) => {
-            let limit = if recovery.is_last_leader_intact() { "" } else { ", without a timeout" };
+            let is_endless = recovery.has_stock_logs() || !recovery.is_last_leader_intact();
+            down.extend(nodes.iter().filter(|node| is_endless && !recovery.is_running(**node)));
+            let limit = if is_endless { ", without a timeout" } else { "" };
             wait(format!("{}, to compare the logs{limit}", name_brokers(&nodes, "and")))
+        }
+        (RecoveryDecision::Diverged, _) if recovery.has_stock_logs() && has_new_disk => {
+            refer("the logs have diverged, or the longest is on a new disk")
         }
         (RecoveryDecision::Diverged, _) => refer("the logs have diverged"),
         (_, None) => refer("its last leader is unknown"),
@@ -77,6 +97,13 @@ pub fn explain_missing_leader(
     };
 
     let mut reason = format!("{reason} ({})", describe_replicas(recovery));
+    if !down.is_empty() && recovery.replicas().any(|node| recovery.is_available(node)) {
+        let ids: Vec<String> = down.iter().map(NodeId::to_string).collect();
+        reason += &format!(
+            "; if you cannot bring that log back, run `quorate topics elect --give-up {}`",
+            ids.join(",")
+        );
+    }
     let is_skipped =
         |node: &NodeId| recovery.is_unfinished_copy(*node) && recovery.is_available(*node);
     if let Some(copy) = recovery.replicas().find(is_skipped) {
@@ -86,6 +113,17 @@ pub fn explain_missing_leader(
         );
     }
     Some(MissingLeader { reason, needs_operator })
+}
+
+/// The active stock brokers whose logs the controller cannot read, each with the reason.
+pub fn unreadable_brokers<'a>(
+    image: &'a MetadataImage,
+    managers: &'a ManagerState,
+) -> impl Iterator<Item = (NodeId, &'a str)> {
+    let logs = &managers.reported_logs;
+    let is_active = |id: &NodeId| image.broker(*id).is_some_and(|broker| broker.is_active());
+    let brokers = logs.read_failures.keys().copied().filter(is_active);
+    brokers.filter_map(|id| Some((id, logs.read_failure(id)?.error.as_str())))
 }
 
 /// Explains why a forced election has no winner yet, if that is about to change.

@@ -59,6 +59,18 @@ impl LogEpochs {
         }
     }
 
+    /// Whether the log has any entry that is not trimmed.
+    pub fn has_entries(&self) -> bool {
+        self.start < self.end()
+    }
+
+    /// Whether the election of this log is proven to erase nothing of `other`.
+    pub fn covers(&self, other: &LogEpochs) -> bool {
+        // Without an epoch, nothing shows that the expired entries were the same as the others.
+        let is_incomparable = self.last_entry().is_none() && other.has_entries();
+        self.contains(other) == Some(true) && !is_incomparable
+    }
+
     /// Like [`contains`](Self::contains), but assumes that a log is no abandoned branch if so many
     /// later leaders have extended it.
     pub(super) fn extends(&self, other: &LogEpochs) -> bool {

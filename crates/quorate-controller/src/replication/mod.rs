@@ -58,10 +58,12 @@ mod elr;
 mod leader_and_isr;
 mod log_directories;
 pub(crate) mod log_epochs;
+pub(crate) mod log_reads;
 mod multi_step_requests;
 mod offline_partitions;
 mod reassign;
 pub(crate) mod replica_assignment;
+mod reported_logs;
 #[cfg(test)]
 mod tests;
 mod topics;
@@ -77,8 +79,9 @@ pub(crate) use leader_and_isr::{IsrRemovalCursor, IsrRemovalReason};
 pub(crate) use log_directories::FailedDirectoriesCursor;
 pub use reassign::list_reassignments;
 pub(crate) use replica_assignment::PlacementCache;
+pub(crate) use reported_logs::ReportedLogs;
 pub(crate) use topics::{TopicPlan, check_new_topic_name, new_topic_configs};
-pub(crate) use unclean_recovery::{DEFAULT_RECOVERY_TIMEOUT, ReportedLogs};
+pub(crate) use unclean_recovery::DEFAULT_RECOVERY_TIMEOUT;
 
 use crate::context::ControllerContext;
 use crate::shards::ShardControlManager;

@@ -15,7 +15,7 @@ use quorate_types::{
 use super::change_builder::{PartitionChangeBuilder, PartitionChangeRules, unchanged_record};
 use super::election::Election;
 use super::log_epochs::LogEpochs;
-use super::unclean_recovery::is_current_report;
+use super::reported_logs::is_current_report;
 use super::{IsrRemovalCursor, IsrRemovalReason, ReplicationControlManager};
 use crate::cluster::ClusterControlManager;
 use crate::context::ManagerProposal;

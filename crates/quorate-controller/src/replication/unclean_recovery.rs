@@ -14,37 +14,49 @@
 //!    highest epoch, but lacks x (Raft, figure 8).
 //! 2. **The controller waits for the last leader and for all registered replicas,** because any of
 //!    them may hold the only copy of a committed record.
-//! 3. **After a timeout, replicas that are down are skipped,** if the last leader has reported and
-//!    nothing suggests that it has lost entries.
+//! 3. **After a timeout, replicas that are down are skipped,** if the last leader has reported a
+//!    durable log and nothing suggests that it has lost entries. An unregistered replica is skipped
+//!    under the same condition, but at once.
 //! 4. **An operator chooses between diverged logs if rule 1 has no reliable basis:** the last
-//!    leader is unknown, or its log may have been restored from an outdated copy.
+//!    leader is unknown, or its log may have been restored from an outdated copy. Or it may have
+//!    lost entries, and two diverged logs both contain what it still has.
 //! 5. **A forced election waits only briefly, and only for running replicas.** An operator or the
 //!    topic has put availability first. But a replica that is presumed empty waits for as long as
 //!    another replica is starting.
-//! 6. **If a replica cannot report, no logs are compared.** The [election](super::election) then
-//!    follows Kafka's rules, except for replicas that are presumed empty.
+//! 6. **If nobody can learn the log of a replica, no logs are compared.** The
+//!    [election](super::election) then follows Kafka's rules, except for replicas that are presumed
+//!    empty.
 //! 7. **No rule waits for a replica whose reported log the winner contains.** For example, a broker
 //!    that has asked to be fenced can report for hours without being able to lead. A winner that is
 //!    presumed empty proves nothing, because it may hold only the end of its old log.
 //! 8. **An unfinished copy causes no election.** A replica that a reassignment is adding may hold
 //!    almost nothing. So the rules above must choose a winner among the older replicas first, and
 //!    the copy takes its place only with a better log. Otherwise only an operator can elect the
-//!    copy. A copy that is down is awaited only until it is dead, and at most for the timeout.
+//!    copy. A copy that is down is awaited like any replica, because it may have been in sync.
 //!    Kafka lacks this rule, so it holds only in clusters that have the repair's key.
+//! 9. **A report counts only once the metadata knows its disk.** Otherwise a backup on a new disk
+//!    would pass for the log that the replica had.
+//!
+//! # Stock brokers
+//!
+//! Stock brokers report nothing and do not sync, so a full node [reads](super::log_reads) their
+//! logs. With ELR, these rules replace rules 1 to 4 for an election that is not forced:
+//!
+//! 10. **Every log must be known, and the winner must contain all others.** Nobody is skipped. A
+//!     tail does not count if the last leader's log has a later epoch, which has replaced that
+//!     tail.
+//! 11. **A cluster with Kafka's defaults elects the last leader after the timeout,** if a running
+//!     broker cannot be read. Its upgrade must not make every crash need an operator. A known log
+//!     that contains the last leader's and all other known logs still wins.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_metadata::__private::SelectionPosition;
 use quorate_metadata::balancing::REPLACE_AFTER_CONFIG;
-use quorate_metadata::{BrokerRegistration, MetadataImage, NodeList, Partition, PartitionId};
-use quorate_protocol::extensions::{Extension, LogReport, LogReports, WorkerRegistration};
-use quorate_protocol::messages::BrokerHeartbeatRequest;
-use quorate_protocol::records::MetadataRecord;
-use quorate_types::{BrokerEpoch, LeaderEpoch, MonoTime, NodeId, TopicId};
+use quorate_metadata::{MetadataImage, NodeList, Partition, PartitionId};
+use quorate_types::{DirectoryId, MonoTime, NodeId};
 
-use super::change_builder::LEADER_UNCHANGED;
 use super::log_epochs::LogEpochs;
+use super::reported_logs::{ReadFailure, ReceivedReport, ReportedLogs};
 use crate::partitions::active_brokers::ActiveBrokers;
 
 /// The default timeout of rule 3.
@@ -52,218 +64,6 @@ pub(crate) const DEFAULT_RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a forced election waits for the report of a running replica.
 pub(super) const FORCED_ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long a silent broker stays in [`ReportedLogs`] at least.
-const BROKER_RETENTION: Duration = Duration::from_secs(24 * 3600);
-
-/// The reports that the active controller has received, and the brokers that can send more.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ReportedLogs {
-    active_since: MonoTime,
-    /// A broker that is silent for longer counts as down.
-    session_timeout: Duration,
-    brokers: BTreeMap<NodeId, ReportingBroker>,
-    /// The reports of each leaderless partition, in its current leader epoch.
-    partitions: BTreeMap<PartitionId, Vec<ReceivedReport>>,
-    /// Where the next periodic check of the leaderless partitions continues, if a check is due.
-    pub(super) next_check: Option<SelectionPosition>,
-    last_silence_check: MonoTime,
-}
-
-/// The latest process of a broker.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct ReportingBroker {
-    epoch: BrokerEpoch,
-    /// Assumed until the first heartbeat.
-    can_report: bool,
-    is_stopped: bool,
-    /// Whether its last heartbeat has asked to stay fenced, as a starting broker's does. Assumed
-    /// until the first heartbeat.
-    is_staying_fenced: bool,
-    /// Whether its last heartbeat has asked to be unfenced.
-    is_unfencing: bool,
-    first_contact: MonoTime,
-    last_contact: MonoTime,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct ReceivedReport {
-    broker: NodeId,
-    broker_epoch: BrokerEpoch,
-    leader_epoch: LeaderEpoch,
-    received_at: MonoTime,
-    /// `None` if the broker's storage cannot describe the log.
-    log: Option<LogEpochs>,
-}
-
-impl ReportedLogs {
-    pub(crate) fn new(now: MonoTime, session_timeout: Duration) -> ReportedLogs {
-        ReportedLogs {
-            active_since: now,
-            session_timeout,
-            brokers: BTreeMap::new(),
-            partitions: BTreeMap::new(),
-            next_check: None,
-            last_silence_check: now,
-        }
-    }
-
-    pub(super) fn has_reports(&self) -> bool {
-        !self.partitions.is_empty()
-    }
-
-    /// Makes a check due if a broker has come to count as down since the last call. A broker that
-    /// dies while it starts is fenced already, so no record ends the wait for it.
-    pub(super) fn schedule_check_after_silence(&mut self, now: MonoTime) {
-        // A check that has begun must reach its end.
-        if self.next_check.is_some() {
-            return;
-        }
-
-        let elapsed = std::mem::replace(&mut self.last_silence_check, now)..now;
-        let contacts = self.brokers.values().map(|broker| broker.last_contact);
-        let mut deadlines = contacts.chain([self.active_since]).map(|at| at + self.session_timeout);
-        if deadlines.any(|deadline| elapsed.contains(&deadline)) {
-            self.next_check = Some(SelectionPosition::default());
-        }
-    }
-
-    /// Stores the `reports` of a valid heartbeat, or notes that its sender cannot report.
-    pub(super) fn on_heartbeat(
-        &mut self,
-        now: MonoTime,
-        request: &BrokerHeartbeatRequest,
-        reports: Option<&LogReports>,
-        is_fenced: bool,
-    ) {
-        let broker = NodeId(request.broker_id);
-        let broker_epoch = BrokerEpoch(request.broker_epoch);
-        let sender = self.record_contact(now, broker, broker_epoch);
-        sender.is_stopped = request.want_shut_down;
-        sender.is_staying_fenced = is_fenced && request.want_fence;
-        sender.is_unfencing = is_fenced && !request.want_fence;
-
-        // After a failover, elections may have waited for this broker's reports in vain.
-        let was_awaited = std::mem::replace(&mut sender.can_report, reports.is_some());
-        let has_aborted_start = is_fenced && request.want_shut_down;
-        if (was_awaited && reports.is_none() && !is_fenced) || has_aborted_start {
-            self.next_check = Some(SelectionPosition::default());
-        }
-
-        for report in reports.iter().flat_map(|reports| &reports.reports) {
-            let received = self.partitions.entry(reported_partition(report)).or_default();
-            received.retain(|earlier| earlier.broker != broker);
-            received.push(ReceivedReport {
-                broker,
-                broker_epoch,
-                leader_epoch: LeaderEpoch(report.leader_epoch),
-                received_at: now,
-                log: report
-                    .epochs
-                    .as_ref()
-                    .map(|epochs| LogEpochs::from_wire(report.start, epochs)),
-            });
-        }
-    }
-
-    /// Counts a fetch of the metadata as a sign of life of a fenced broker that has not stopped.
-    /// `has_lost_session` says whether this controller has fenced the broker.
-    pub(crate) fn on_metadata_fetch(
-        &mut self,
-        now: MonoTime,
-        broker: &BrokerRegistration,
-        has_lost_session: bool,
-    ) {
-        // A process that hangs or shuts down can still fetch, but will never lead. The registration
-        // may also be older than the entry, because the caller's image can lag.
-        let may_be_starting = match self.brokers.get(&broker.id) {
-            Some(known) => known.epoch == broker.epoch && !known.is_stopped,
-            None => !has_lost_session && !broker.in_controlled_shutdown,
-        };
-        if may_be_starting {
-            self.record_contact(now, broker.id, broker.epoch);
-        }
-    }
-
-    pub(crate) fn on_record_appended(&mut self, record: &MetadataRecord, now: MonoTime) {
-        match record {
-            MetadataRecord::PartitionChange(record) if record.leader != LEADER_UNCHANGED => {
-                let id = PartitionId::new(TopicId(record.topic_id), record.partition_id);
-                self.partitions.remove(&id);
-            }
-
-            MetadataRecord::RemoveTopic(record) => {
-                let [first, last] =
-                    [0, i32::MAX].map(|index| PartitionId::new(TopicId(record.topic_id), index));
-                while let Some((&id, _)) = self.partitions.range(first..=last).next() {
-                    self.partitions.remove(&id);
-                }
-            }
-
-            MetadataRecord::RegisterBroker(record)
-                if WorkerRegistration::find_in(&record.unknown_tags).is_none() =>
-            {
-                self.record_contact(
-                    now,
-                    NodeId(record.broker_id),
-                    BrokerEpoch(record.broker_epoch),
-                );
-            }
-
-            // A stock broker sends no heartbeats while it loads its logs, so its session can expire
-            // before it was ever unfenced. That broker has not stopped, and may hold the only copy.
-            MetadataRecord::BrokerRegistrationChange(record) if record.fenced > 0 => {
-                self.brokers
-                    .entry(NodeId(record.broker_id))
-                    .and_modify(|broker| broker.is_stopped |= !broker.is_staying_fenced);
-            }
-
-            // This broker may still run and register again, so only long silence removes an entry.
-            MetadataRecord::UnregisterBroker(_) => {
-                self.brokers.retain(|_, broker| now.since(broker.last_contact) < BROKER_RETENTION);
-            }
-
-            _ => {}
-        }
-    }
-
-    fn record_contact(
-        &mut self,
-        now: MonoTime,
-        id: NodeId,
-        epoch: BrokerEpoch,
-    ) -> &mut ReportingBroker {
-        let new = ReportingBroker {
-            epoch,
-            can_report: true,
-            is_stopped: false,
-            is_staying_fenced: true,
-            is_unfencing: false,
-            first_contact: now,
-            last_contact: now,
-        };
-        let broker = self.brokers.entry(id).or_insert(new);
-        if broker.epoch != epoch {
-            *broker = new;
-        }
-
-        broker.last_contact = now;
-        broker
-    }
-}
-
-pub(super) fn reported_partition(report: &LogReport) -> PartitionId {
-    PartitionId::new(TopicId(report.topic_id), report.index)
-}
-
-/// Whether a report describes a replica of `broker` in a partition that has no leader now.
-pub(super) fn is_current_report(image: &MetadataImage, broker: NodeId, report: &LogReport) -> bool {
-    image.topics().partition(reported_partition(report)).is_some_and(|partition| {
-        partition.leader.is_none()
-            && partition.leader_epoch.0 == report.leader_epoch
-            && partition.has_replica(broker)
-    })
-}
 
 /// Whether the repair is on, or has been on and may have left copies behind.
 pub(super) fn has_repair_key(image: &MetadataImage) -> bool {
@@ -279,9 +79,9 @@ pub(super) enum RecoveryDecision {
     WaitForCompleteReplica,
     /// These replicas must report and be able to lead first.
     WaitFor(NodeList),
-    /// Rule 4.
+    /// Rules 4 and 10.
     Diverged,
-    /// Rule 6, or the partition has only one replica.
+    /// Rules 6 and 11, or the partition has only one replica.
     CannotCompare,
 }
 
@@ -309,6 +109,10 @@ impl<'a> UncleanRecovery<'a> {
 
     /// Decides an election in which no complete replica is available, by all rules.
     pub fn decide(self, is_forced: bool) -> RecoveryDecision {
+        if !is_forced && self.has_stock_logs() {
+            return self.compare_stock_logs();
+        }
+
         let with_copies = self.compare_logs(is_forced);
         if !self.replicas().any(|node| self.is_unfinished_copy(node)) {
             return with_copies;
@@ -360,13 +164,107 @@ impl<'a> UncleanRecovery<'a> {
         let awaited: NodeList = missing.filter(may_have_more).filter(is_awaited).collect();
         match best {
             Some((winner, log)) if awaited.is_empty() => {
-                if !is_forced && self.needs_operator(log) {
+                if !is_forced && !self.is_lossless(winner) && self.needs_operator(log) {
                     return RecoveryDecision::Diverged;
                 }
                 RecoveryDecision::Elect(winner)
             }
             _ => RecoveryDecision::WaitFor(awaited),
         }
+    }
+
+    /// Whether rules 10 and 11 apply.
+    pub fn has_stock_logs(self) -> bool {
+        let is_stock = |node| self.logs().is_stock(node);
+        self.partition.replicas.len() > 1
+            && self.active.image.features().is_elr_enabled()
+            && self.replicas().any(is_stock)
+            && self.replicas().all(|node| is_stock(node) || self.can_report(node))
+    }
+
+    /// Rules 10 and 11.
+    fn compare_stock_logs(self) -> RecoveryDecision {
+        if self.complete_replicas().next().is_some() {
+            return RecoveryDecision::WaitForCompleteReplica;
+        }
+
+        // The old disk of the last leader may hold records that no other disk has.
+        let may_have_led = |node: &NodeId| self.last_leader().is_none_or(|leader| leader == *node);
+        if self.replicas().filter(may_have_led).any(|node| self.partition.is_presumed_empty(node)) {
+            return RecoveryDecision::CannotCompare;
+        }
+
+        let unknown: NodeList =
+            self.replicas().filter(|node| self.candidate_log(*node).is_none()).collect();
+        if !unknown.is_empty() && !self.has_given_up_reading() {
+            return RecoveryDecision::WaitFor(unknown);
+        }
+        if unknown.iter().any(may_have_led) {
+            return RecoveryDecision::CannotCompare;
+        }
+
+        let last_epoch = |log: &LogEpochs| Some(log.last_entry()?.0);
+        let of_leader =
+            self.last_leader().and_then(|leader| last_epoch(self.candidate_log(leader)?));
+        let is_replaced =
+            |log| last_epoch(log).zip(of_leader).is_some_and(|(own, later)| own < later);
+        let winners = self.candidates().filter(|(node, winner)| {
+            !self.partition.is_presumed_empty(*node)
+                && self.candidates().all(|(_, log)| winner.covers(log) || is_replaced(log))
+        });
+
+        // Among equal logs the last leader wins, as in Kafka.
+        let rank = |&node: &NodeId| {
+            let has_led = self.last_leader() == Some(node);
+            (!has_led, self.is_unfinished_copy(node), self.active.is_marked(node))
+        };
+        match winners.map(|(node, _)| node).min_by_key(rank) {
+            Some(winner) => RecoveryDecision::Elect(winner),
+            None if unknown.is_empty() => RecoveryDecision::Diverged,
+            None => RecoveryDecision::CannotCompare,
+        }
+    }
+
+    /// Rule 11. The timeout runs from the first failed read, and restarts with each broker that
+    /// returns.
+    fn has_given_up_reading(self) -> bool {
+        let failures = self.replicas().filter_map(|node| self.read_failure(node));
+        let Some(failed_at) = failures.map(|failure| failure.first_at).min() else {
+            return false;
+        };
+
+        let brokers = self.replicas().filter_map(|node| self.logs().brokers.get(&node));
+        let since = brokers.map(|broker| broker.first_contact).fold(failed_at, MonoTime::max);
+        !self.active.image.has_safe_defaults() && self.active.now.since(since) >= self.timeout
+    }
+
+    /// The running stock brokers whose logs the election lacks.
+    pub fn unread_logs(self) -> NodeList {
+        if self.partition.leader.is_some() || !self.has_stock_logs() {
+            return NodeList::new();
+        }
+        // Rule 11 ends only the wait, because a later read may still succeed.
+        let waiting = UncleanRecovery { timeout: Duration::MAX, ..self };
+        let RecoveryDecision::WaitFor(mut nodes) = waiting.compare_stock_logs() else {
+            return NodeList::new();
+        };
+        nodes.retain(|node| self.logs().is_stock(*node) && self.is_available(*node));
+        nodes
+    }
+
+    /// Why the log of a running stock broker is unknown, if a read has failed.
+    pub fn read_failure(self, node: NodeId) -> Option<&'a ReadFailure> {
+        let is_unread = self.is_available(node) && self.report(node).is_none();
+        self.logs().read_failure(node).filter(|_| is_unread)
+    }
+
+    /// Whether the election of `winner` is proven to lose no committed record, although that
+    /// replica is in neither the ISR nor the ELR.
+    pub fn is_lossless(self, winner: NodeId) -> bool {
+        // Without ELR, the last leader stays in the ISR even if a crash has cut its log.
+        let has_elr = self.active.image.features().is_elr_enabled();
+        self.complete_replicas().any(|node| has_elr || self.is_durable(node))
+            && self.contains_complete_replicas(winner)
     }
 
     /// The replicas that are known to have all committed records.
@@ -447,25 +345,18 @@ impl<'a> UncleanRecovery<'a> {
 
     /// Rules 2 and 3.
     fn can_skip(self, node: NodeId) -> bool {
+        if !self.is_last_leader_intact() {
+            return false;
+        }
+
+        // A running broker registers again if an operator has unregistered it by mistake.
         if self.active.image.broker(node).is_none() {
-            // A running broker registers again if an operator has unregistered it by mistake. As in
-            // Kafka, only a forced election gives up the last leader.
-            let is_last_leader = self.last_leader() == Some(node);
-            return !is_last_leader && !self.is_running(node);
+            return !self.is_running(node);
         }
 
         // A placeholder hides that a replica is offline, and will therefore never report.
         let will_report = self.is_running(node) && !self.partition.is_presumed_empty(node);
         if will_report {
-            return false;
-        }
-
-        // Rule 8. Without a leader, the repair could never replace a receiver that is gone.
-        let is_copy = self.is_unfinished_copy(node);
-        if is_copy && self.active.image.is_dead(node) {
-            return true;
-        }
-        if !is_copy && !self.is_last_leader_intact() {
             return false;
         }
 
@@ -482,7 +373,7 @@ impl<'a> UncleanRecovery<'a> {
         let Some(leader) = self.last_leader() else {
             return false;
         };
-        let Some(of_leader) = self.candidate_log(leader) else {
+        let Some(of_leader) = self.candidate_log(leader).filter(|_| self.is_durable(leader)) else {
             return false;
         };
 
@@ -500,18 +391,32 @@ impl<'a> UncleanRecovery<'a> {
         let is_empty_and_alone = self
             .candidates()
             .all(|(node, log)| log.last_entry().is_none() && (node == leader || is_new(node)));
-        !self.partition.is_presumed_empty(leader) && !is_empty_and_alone
+        !is_empty_and_alone
+    }
+
+    /// Whether the replica still has its disk and its files, and its log loses nothing in a crash.
+    fn is_durable(self, node: NodeId) -> bool {
+        !self.partition.is_presumed_empty(node)
+            && self.report(node).is_some_and(|report| report.is_durable)
     }
 
     /// Rule 4.
     fn needs_operator(self, winner: &LogEpochs) -> bool {
-        match self.last_leader() {
-            None => self.candidates().any(|(_, log)| !winner.extends(log)),
-            Some(leader) => {
-                self.partition.is_presumed_empty(leader)
-                    && self.candidates().any(|(_, log)| log.last_entry() > winner.last_entry())
-            }
+        let leader = self.last_leader();
+        let of_leader = leader.and_then(|leader| self.reported_log(leader));
+
+        // After a crash, deleted files look like a log that has always been empty.
+        let has_entries = of_leader.is_some_and(|log| log.last_entry().is_some());
+        if has_entries && leader.is_some_and(|leader| self.is_durable(leader)) {
+            return false;
         }
+
+        let may_be_outdated = leader.is_some_and(|leader| self.partition.is_presumed_empty(leader));
+        self.candidates().any(|(_, log)| {
+            let may_be_right = of_leader.is_none_or(|last| log.extends(last));
+            (may_be_right && !winner.extends(log))
+                || (may_be_outdated && log.last_entry() > winner.last_entry())
+        })
     }
 
     /// Rule 5.
@@ -564,6 +469,12 @@ impl<'a> UncleanRecovery<'a> {
     fn report(self, node: NodeId) -> Option<&'a ReceivedReport> {
         let reports = self.logs().partitions.get(&self.id)?;
         let registered = self.active.image.broker(node)?;
+
+        // Rule 9.
+        let is_known = |disk: DirectoryId| disk.is_placeholder() || registered.has_online_dir(disk);
+        if !self.partition.directory(node).is_none_or(is_known) {
+            return None;
+        }
         reports.iter().find(|report| {
             report.broker == node
                 && report.broker_epoch == registered.epoch

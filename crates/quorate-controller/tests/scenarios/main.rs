@@ -42,6 +42,7 @@ mod scripted_workers;
 mod shards;
 mod shutdown;
 mod silent_workers;
+mod stock_logs;
 mod store;
 mod stored_values;
 mod tokens;

@@ -49,6 +49,8 @@ struct Outage {
     cluster: TestController,
     topic: TopicId,
     running: BTreeMap<i32, Process>,
+    /// Whether the reported logs sync their appends.
+    is_durable: bool,
 }
 
 fn new_directory(broker: i32) -> Uuid {
@@ -73,7 +75,7 @@ impl Outage {
         // The next controller has seen no heartbeat, so each test decides which brokers report.
         cluster.node.fail_over();
         cluster.advance_time(10_000);
-        Outage { cluster, topic, running: BTreeMap::new() }
+        Outage { cluster, topic, running: BTreeMap::new(), is_durable: true }
     }
 
     /// Broker 4 was to replace broker 2 of `[2, 1]` when the partition went offline. The topic
@@ -90,7 +92,7 @@ impl Outage {
         set_broker_config(&mut cluster, "", REPLACE_AFTER_CONFIG, repair);
         cluster.node.fail_over();
         cluster.advance_time(10_000);
-        Outage { cluster, topic, running: BTreeMap::new() }
+        Outage { cluster, topic, running: BTreeMap::new(), is_durable: true }
     }
 
     fn start(&mut self, broker: i32, process: Process) {
@@ -193,6 +195,7 @@ impl Outage {
             leader_epoch,
             start: if let Trimmed(start, _) = process { start } else { 0 },
             epochs,
+            is_durable: self.is_durable,
             ..Default::default()
         };
         let to_wire =
@@ -350,7 +353,6 @@ fn the_most_complete_log_that_extends_the_last_leaders_log_wins() {
         ([SHORT, SHORT, SHORT], 1),
         ([SHORT, SHORT, LONG], 3),
         ([EMPTY, LONG, SHORT], 2),
-        ([EMPTY, LONG, Reports(&[(1, 11), (0, 10)])], 3),
         ([SHORT, LONG, Reports(&[(1, 11), (0, 10)])], 3),
         // Figure 8 of the Raft paper.
         ([LONG, LONG, Reports(&[(1, 30), (0, 10)])], 1),
@@ -450,13 +452,28 @@ fn the_timeout_needs_an_intact_last_leader_and_skips_no_running_broker() {
 }
 
 #[test]
-fn an_unregistered_broker_is_not_awaited() {
+fn an_unregistered_broker_is_skipped_only_beside_an_intact_last_leader() {
+    for has_new_disk in [false, true] {
+        let mut outage = Outage::new();
+        if has_new_disk {
+            outage.start_with_new_disk(1, EMPTY);
+        } else {
+            outage.start(1, LONG);
+        }
+        outage.start(2, SHORT);
+        outage.cluster.unregister_broker(3);
+        outage.cluster.advance_time(2000);
+        assert_eq!(outage.leader(), (!has_new_disk).then_some(1));
+    }
+}
+
+#[test]
+fn an_empty_last_leader_leaves_diverged_logs_to_an_operator() {
     let mut outage = Outage::new();
-    outage.start_with_new_disk(1, EMPTY);
-    outage.start(2, SHORT);
-    outage.cluster.unregister_broker(3);
-    outage.cluster.advance_time(2000);
-    assert_eq!(outage.leader(), Some(2));
+    for (broker, log) in [(1, EMPTY), (2, LONG), (3, Reports(&[(1, 11), (0, 10)]))] {
+        outage.start(broker, log);
+    }
+    outage.assert_offline("the logs have diverged");
 }
 
 #[test]
@@ -1196,14 +1213,84 @@ fn a_new_target_neither_elects_nor_deletes_an_unfinished_copy_without_a_leader()
 }
 
 #[test]
-fn a_receiver_that_stays_down_delays_an_election_only_for_the_timeout() {
-    let mut outage = Outage::during_copy(true, Some("0"));
-    outage.cluster.set_topic_config("t", "unclean.leader.election.enable", "false");
-    outage.start(1, SHORT);
-    outage.start(2, LONG);
-    outage.run(50);
-    assert_eq!(outage.leader(), None);
+fn a_receiver_that_stays_down_is_awaited_like_any_replica() {
+    for (logs, leader) in [([LONG, SHORT], Some(1)), ([SHORT, LONG], None)] {
+        let mut outage = Outage::during_copy(true, Some("0"));
+        outage.cluster.set_topic_config("t", "unclean.leader.election.enable", "false");
+        outage.start(1, logs[0]);
+        outage.start(2, logs[1]);
+        outage.run(50);
+        assert_eq!(outage.leader(), None);
 
-    outage.run(65);
-    assert_eq!(outage.leader(), Some(2));
+        outage.run(65);
+        assert_eq!(outage.leader(), leader);
+    }
+}
+
+#[test]
+fn no_replica_is_skipped_if_the_last_leaders_log_does_not_sync() {
+    for unregisters in [false, true] {
+        let mut outage = Outage::new();
+        outage.is_durable = false;
+        outage.start(1, SHORT);
+        outage.start(2, SHORT);
+        if unregisters {
+            assert_eq!(outage.cluster.unregister_broker(3), ErrorCode::None);
+        }
+        outage.run(75);
+        outage.assert_offline("`quorate topics elect --give-up 3`");
+
+        outage.start(3, LONG);
+        assert_eq!(outage.leader(), Some(3));
+    }
+}
+
+#[test]
+fn a_backup_on_a_new_disk_does_not_pass_for_the_last_leaders_log() {
+    // Broker 2 has the log that broker 1 has lost. The backup and broker 3 have an older branch.
+    let mut outage = Outage::new();
+    outage.start(2, Reports(&[(1, 30), (0, 10)]));
+    outage.start(3, LONG);
+
+    assert_eq!(outage.register(1, &[new_directory(1)]), ErrorCode::None);
+    outage.running.insert(1, LONG);
+    outage.run(3);
+    outage.assert_offline("broker 1");
+
+    outage.assign(1, new_directory(1));
+    outage.run(3);
+    outage.assert_offline("the logs have diverged");
+}
+
+#[test]
+fn two_continuations_of_a_log_that_may_have_lost_entries_need_an_operator() {
+    for (is_durable, of_leader, leader) in
+        [(false, SHORT, None), (true, EMPTY, None), (true, SHORT, Some(3))]
+    {
+        let mut outage = Outage::new();
+        outage.is_durable = is_durable;
+        outage.start(1, of_leader);
+        outage.start(2, LONG);
+        outage.start(3, Reports(&[(1, 11), (0, 10)]));
+        assert_eq!(outage.leader(), leader, "{is_durable} {of_leader:?}");
+    }
+}
+
+#[test]
+fn an_election_raises_no_alarm_only_if_it_contains_a_complete_log() {
+    use quorate_metadata::LeaderRecovery;
+
+    // Broker 1 stays in the ELR, because it does not restart.
+    let mut outage = Outage::new();
+    outage.run_while_sick(1, LONG, 2);
+    outage.start(2, LONG);
+    outage.start(3, SHORT);
+    outage.run_while_sick(1, LONG, 2);
+    let partition = outage.cluster.partition("t", 0);
+    assert_eq!((outage.leader(), partition.leader_recovery), (Some(2), LeaderRecovery::Recovered));
+    assert!(*partition.isr == [NodeId(2)] && partition.elr.is_empty());
+
+    let mut outage = Outage::new();
+    [1, 2, 3].into_iter().for_each(|broker| outage.start(broker, LONG));
+    assert_eq!(outage.cluster.partition("t", 0).leader_recovery, LeaderRecovery::Recovering);
 }

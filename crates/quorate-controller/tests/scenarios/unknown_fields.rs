@@ -1,4 +1,5 @@
 //! An older version of a program rewrites the entries of a newer one.
+#![allow(clippy::disallowed_types)] // Users' values may have hash sets.
 
 use std::collections::{BTreeMap, HashSet};
 use std::marker::PhantomData;

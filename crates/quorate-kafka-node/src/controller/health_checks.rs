@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use quorate_controller::__private::{
     MissingLeader, OwnerCandidates, SuccessorSearch, WorkerRank, explain_missing_leader,
-    worker_rank,
+    unreadable_brokers, worker_rank,
 };
 use quorate_controller::DiskStatus;
 use quorate_controller::RequestContext;
@@ -325,6 +325,31 @@ impl CheckedNode<'_> {
         probing.take(MAX_EXAMPLES).map(|worker| note(worker.id)).collect()
     }
 
+    /// Sentences about the stock brokers whose logs an election could not compare. An error can
+    /// name a host.
+    fn unreadable_broker_notes(&self, shows_names: bool) -> Vec<String> {
+        let image = &self.published.image;
+        let soft_state =
+            self.replica.engine.soft_state().filter(|_| image.features().is_elr_enabled());
+        let brokers =
+            soft_state.into_iter().flat_map(|soft| unreadable_brokers(image, &soft.managers));
+
+        let consequence = if image.has_safe_defaults() {
+            "its partitions need `quorate topics elect`"
+        } else {
+            "their last leader is elected, which can lose records"
+        };
+        let note = |(id, error)| {
+            let error = if shows_names { format!(" ({error})") } else { String::new() };
+            format!(
+                "The controller cannot read the logs of broker {id}{error}. After a crash of all \
+                 replicas, {consequence}. Let the controller reach a listener and read the topics, \
+                 or set quorate.broker.client.config."
+            )
+        };
+        brokers.take(MAX_EXAMPLES).map(note).collect()
+    }
+
     /// What an offline partition waits for, if this controller is active.
     fn explain(&self, now: Now, id: PartitionId) -> Option<MissingLeader> {
         let managers = &self.replica.engine.soft_state()?.managers;
@@ -394,6 +419,7 @@ impl CheckedNode<'_> {
                 }),
             );
             report.notes.extend(balancer_notes(&self.published.image, status, shows_names));
+            report.notes.extend(self.unreadable_broker_notes(shows_names));
             let voters = self.published.view(self.replica).voter_ids();
             report.notes.extend(version_notes(&self.published.image, &voters));
         }

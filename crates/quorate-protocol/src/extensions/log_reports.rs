@@ -37,6 +37,9 @@ pub struct LogReport {
     /// the epoch before the start. The list is empty if the log ends at offset 0, and null if the
     /// broker's storage cannot describe the log.
     pub epochs: Option<Vec<EpochEndData>>,
+    /// Whether the log makes each entry durable before the replica acknowledges it.
+    #[field(tag = 0)]
+    pub is_durable: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

@@ -5,11 +5,13 @@ use std::time::Duration;
 use quorate_kafka_node::startup::take_previous_broker_epoch;
 use quorate_metadata::Partition;
 use quorate_protocol::messages::ElectLeadersRequest;
+use quorate_protocol::messages::elect_leaders::TopicPartitions;
 use quorate_storage::vfs::Crash;
 use quorate_types::{DirectoryId, NodeId};
 
 use super::Replication;
 use super::brokers::broker_node;
+use super::run::TOPIC;
 use super::simulation::DataSimulation;
 use crate::kafka::driver::Workload;
 use crate::kafka::faults::{BrokerFault, cut_power};
@@ -75,10 +77,31 @@ impl<R: Replication> DataSimulation<R> {
 
     pub(super) fn force_election(&mut self) -> CheckResult {
         self.nodes.note(None, || "an operator requests unclean elections");
-        self.invariants.on_election_forced();
+        self.invariants.on_election_forced(&self.partitions);
         self.nodes.send_to_controller(ElectLeadersRequest {
             election_type: 1,
             topic_partitions: None,
+            ..Default::default()
+        })
+    }
+
+    /// Other partitions must get their leaders without an operator.
+    pub(super) fn choose_between_diverged_logs(&mut self) -> CheckResult {
+        let diverged = self.invariants.diverged_partitions();
+        if diverged.is_empty() {
+            return Ok(());
+        }
+
+        self.nodes.note(None, || "an operator chooses between diverged logs");
+        self.invariants.on_election_forced(&diverged);
+        let topic = TopicPartitions {
+            topic: TOPIC.to_owned(),
+            partitions: diverged.iter().map(|id| id.index).collect(),
+            ..Default::default()
+        };
+        self.nodes.send_to_controller(ElectLeadersRequest {
+            election_type: 1,
+            topic_partitions: Some(vec![topic]),
             ..Default::default()
         })
     }

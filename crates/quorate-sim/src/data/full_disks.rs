@@ -20,6 +20,7 @@ use super::brokers::LARGE_DISK;
 use super::removals::reassignment_request;
 use super::repair::has_moves_with_leader;
 use super::simulation::DataSimulation;
+use super::storage_duties::smallest_log_bytes;
 use crate::kafka::driver::Workload;
 use crate::kafka::marks::cluster_config_request;
 use crate::violation::CheckResult;
@@ -33,6 +34,9 @@ pub(super) const SLOW_FETCH_PAUSE: Duration = Duration::from_millis(100);
 
 /// In a smaller log, a single entry is too large a part.
 const MIN_LOG_BYTES: u64 = 4000;
+
+/// The same for a log that grows in blocks: the reserve must hold several of them.
+const MIN_LOG_STEPS: u64 = 20;
 
 impl<R: Replication> DataSimulation<R> {
     /// Does nothing if the storage measures nothing. The producers must be paused.
@@ -48,8 +52,8 @@ impl<R: Replication> DataSimulation<R> {
             .clone()
             .into_iter()
             .filter_map(|id| Some((self.size_on_leader(id)?, id)));
-        let Some((bytes, largest)) = sizes.max().filter(|(bytes, _)| *bytes >= MIN_LOG_BYTES)
-        else {
+        let min_bytes = MIN_LOG_BYTES.max(MIN_LOG_STEPS * smallest_log_bytes::<R>());
+        let Some((bytes, largest)) = sizes.max().filter(|(bytes, _)| *bytes >= min_bytes) else {
             return Ok(());
         };
         let Some(leader) = self.image().topics().partition(largest).and_then(|state| state.leader)

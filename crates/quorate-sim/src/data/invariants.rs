@@ -75,6 +75,9 @@ pub(super) struct DataInvariants {
     pub(super) acknowledged: u64,
     pub(super) consumed: u64,
     pub(super) leader_changes: u64,
+    pub(super) forced_elections: u64,
+    /// Whether the logs lose nothing in a crash.
+    pub(super) syncs_appends: bool,
 }
 
 /// The start of a process after a stop that the simulator has seen to be clean.
@@ -118,6 +121,8 @@ impl DataInvariants {
             acknowledged: 0,
             consumed: 0,
             leader_changes: 0,
+            forced_elections: 0,
+            syncs_appends: false,
         }
     }
 
@@ -144,8 +149,30 @@ impl DataInvariants {
         self.partitions.get(&id).is_some_and(|history| history.state.leader.is_none())
     }
 
-    pub(super) fn on_election_forced(&mut self) {
-        self.partitions.values_mut().for_each(|history| history.is_election_forced = true);
+    pub(super) fn on_election_forced(&mut self, ids: &[PartitionId]) {
+        self.forced_elections += 1;
+        for id in ids {
+            self.partitions.entry(*id).or_default().is_election_forced = true;
+        }
+    }
+
+    /// The leaderless partitions whose logs leave the choice to an operator.
+    pub(super) fn diverged_partitions(&self) -> Vec<PartitionId> {
+        let has_diverged = |history: &PartitionHistory| {
+            let PartitionHistory { state, losses, unavailable, erased, .. } = history;
+            let is_intact = |leader: NodeId| {
+                self.syncs_appends
+                    && !erased.contains(&leader)
+                    && !state.is_presumed_empty(leader)
+                    && losses.logs.get(&leader).is_some_and(|log| !log.is_empty())
+            };
+            state.leader.is_none()
+                && state.replicas.iter().all(|replica| !unavailable.contains(replica))
+                && !last_leader(state).is_some_and(is_intact)
+                && losses.have_diverged(&state.replicas, last_leader(state))
+        };
+        let diverged = self.partitions.iter().filter(|(_, history)| has_diverged(history));
+        diverged.map(|(id, _)| *id).collect()
     }
 
     pub(super) fn on_disk_lost(&mut self, broker: NodeId, is_replaced: bool) {
@@ -303,7 +330,13 @@ impl DataInvariants {
                 let is_new = |member: &NodeId| is_same_epoch && !history.state.is_in_isr(*member);
                 let new_member = partition.isr.iter().copied().find(is_new);
                 if !is_same_epoch {
-                    history.check_election(now, self.settings, id, &partition)?;
+                    history.check_election(
+                        now,
+                        self.settings,
+                        self.syncs_appends,
+                        id,
+                        &partition,
+                    )?;
                 }
                 history.apply_state(now, &partition);
                 changes.push(ChangedPartition { id, partition, new_member });
@@ -429,6 +462,7 @@ impl PartitionHistory {
         &mut self,
         now: MonoTime,
         settings: DurabilitySettings,
+        syncs_appends: bool,
         id: PartitionId,
         partition: &Partition,
     ) -> CheckResult {
@@ -455,7 +489,6 @@ impl PartitionHistory {
             && !is_still_recovering
             && !self.is_election_forced
             && self.unclean_stops.union(&self.erased).count() <= 1
-            && !self.contains_eligible_logs(leader)
         {
             let detail = format!("{partition:?} after unclean stops of {:?}", self.unclean_stops);
             return Err(violation(CLEAN_ELECTIONS, id, detail));
@@ -470,38 +503,23 @@ impl PartitionHistory {
 
         let may_skip = self.is_election_forced
             || (has_older
-                && (settings.allows_unclean_election || self.has_timed_out(now, settings)));
-        // No election waits for ever for a replica that is being added.
-        let skipped = self.unavailable.iter().copied().filter(|node| may_skip || !is_older(node));
-        let skipped = skipped.collect();
+                && (settings.allows_unclean_election
+                    || self.has_timed_out(now, settings, syncs_appends)));
+        let skipped = self.unavailable.iter().copied().filter(|_| may_skip).collect();
 
         self.unclean_elections += u64::from(is_unclean);
         self.replaced.remove(&leader);
         self.losses.pending.push(UnsafeElection {
             epoch: partition.leader_epoch,
-            last_leader: last_leader(&self.state),
+            is_forced: self.is_election_forced || settings.allows_unclean_election,
             skipped,
             trusts_crashed_leader,
         });
         Ok(())
     }
 
-    /// Whether the partition has waited for members of its ELR, and `winner` has all their entries.
-    /// The controller need not wait for these members once they have reported their logs, although
-    /// the election then counts as unclean (rule 7 of the unclean recovery).
-    fn contains_eligible_logs(&self, winner: NodeId) -> bool {
-        let logs = &self.losses.logs;
-        let is_contained = |node: &NodeId| {
-            let pair = logs.get(&winner).zip(logs.get(node));
-            *node != winner && pair.is_some_and(|(of_winner, log)| of_winner.starts_with(log))
-        };
-        self.state.leader.is_none()
-            && !self.state.elr.is_empty()
-            && self.state.elr.iter().all(is_contained)
-    }
-
     /// Whether the timeout of a recovery allows an election without the unavailable replicas.
-    fn has_timed_out(&self, now: MonoTime, settings: DurabilitySettings) -> bool {
+    fn has_timed_out(&self, now: MonoTime, settings: DurabilitySettings, is_durable: bool) -> bool {
         let Some((leader, since)) = last_leader(&self.state).zip(self.leaderless_since) else {
             return false;
         };
@@ -522,7 +540,7 @@ impl PartitionHistory {
             || (of_leader.is_empty() && is_alone);
 
         // The controller's clock may be fast.
-        !has_lost_log && now.since(since) >= settings.recovery_timeout * 9 / 10
+        is_durable && !has_lost_log && now.since(since) >= settings.recovery_timeout * 9 / 10
     }
 
     fn apply_state(&mut self, now: MonoTime, partition: &Partition) {
@@ -720,27 +738,8 @@ mod tests {
             let mut history = invariants.partitions.remove(&ID).unwrap();
             history.leaderless_since = Some(MonoTime::ZERO);
             let later = MonoTime::ZERO + DurabilitySettings::SAFE.recovery_timeout;
-            assert_eq!(history.has_timed_out(later, DurabilitySettings::SAFE), may_skip);
-        }
-    }
-
-    #[test]
-    fn an_unclean_election_needs_no_stop_if_its_winner_has_the_log_of_the_elr() {
-        for (of_winner, expected) in [(&[0, 1][..], None), (&[0], Some(CLEAN_ELECTIONS))] {
-            let mut invariants = invariants();
-            invariants.remember_log(ID, &log(2, &[0, 1]));
-            invariants.remember_log(ID, &log(3, of_winner));
-
-            let mut history = invariants.partitions.remove(&ID).unwrap();
-            history.state.leader = None;
-            let elected = Partition {
-                leader: Some(NodeId(3)),
-                leader_recovery: LeaderRecovery::Recovering,
-                ..history.state.clone()
-            };
-            let result =
-                history.check_election(MonoTime::ZERO, DurabilitySettings::SAFE, ID, &elected);
-            assert_eq!(violated(result), expected);
+            assert_eq!(history.has_timed_out(later, DurabilitySettings::SAFE, true), may_skip);
+            assert!(!history.has_timed_out(later, DurabilitySettings::SAFE, false));
         }
     }
 
@@ -754,8 +753,13 @@ mod tests {
                 leader_recovery: LeaderRecovery::Recovering,
                 ..history.state.clone()
             };
-            let result =
-                history.check_election(MonoTime::ZERO, DurabilitySettings::SAFE, ID, &elected);
+            let result = history.check_election(
+                MonoTime::ZERO,
+                DurabilitySettings::SAFE,
+                true,
+                ID,
+                &elected,
+            );
             assert_eq!(violated(result), expected);
         }
     }

@@ -20,20 +20,16 @@ pub struct LostWrites {
     /// No replica's disk had the write at the election.
     pub on_no_disk: u64,
     /// An operator, the topic's setting or the timeout of the recovery forced the election without
-    /// the replica that had the write.
+    /// the replica that had the write, or chose between diverged logs.
     pub forced: u64,
     /// ELR is off, and the last leader lost its tail or its files.
     pub without_elr: u64,
-    /// The write was first committed under a later leader, the last leader has lost it, and the
-    /// winner's last epoch is higher than that of every log with the write. The remaining logs do
-    /// not show that such a write was committed.
-    pub ambiguous: u64,
 }
 
 impl LostWrites {
     /// The number of all lost writes.
     pub fn total(&self) -> u64 {
-        self.on_no_disk + self.forced + self.without_elr + self.ambiguous
+        self.on_no_disk + self.forced + self.without_elr
     }
 }
 
@@ -45,16 +41,15 @@ impl std::ops::Add for LostWrites {
             on_no_disk: self.on_no_disk + other.on_no_disk,
             forced: self.forced + other.forced,
             without_elr: self.without_elr + other.without_elr,
-            ambiguous: self.ambiguous + other.ambiguous,
         }
     }
 }
 
 impl fmt::Display for LostWrites {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let LostWrites { on_no_disk, forced, without_elr, ambiguous } = self;
+        let LostWrites { on_no_disk, forced, without_elr } = self;
         write!(f, "lost writes: {on_no_disk} on no disk, {forced} in forced elections, ")?;
-        write!(f, "{without_elr} without ELR, {ambiguous} ambiguous")
+        write!(f, "{without_elr} without ELR")
     }
 }
 
@@ -87,7 +82,8 @@ fn entry_at(log: &[LoggedWrite], offset: Offset) -> Option<LoggedWrite> {
 #[derive(Debug, Clone, Default)]
 pub(super) struct UnsafeElection {
     pub(super) epoch: LeaderEpoch,
-    pub(super) last_leader: Option<NodeId>,
+    /// Whether an operator or the topic's setting has forced the election.
+    pub(super) is_forced: bool,
     /// The unavailable replicas, if the election was allowed to go ahead without them.
     pub(super) skipped: BTreeSet<NodeId>,
     /// Whether the last leader stayed in the ISR after a crash, because ELR is off.
@@ -157,6 +153,19 @@ impl Losses {
         is_lost
     }
 
+    /// Whether two of these replicas continue the log of the last leader in different ways, so that
+    /// only an operator may choose between them.
+    pub(super) fn have_diverged(&self, replicas: &[NodeId], last_leader: Option<NodeId>) -> bool {
+        let differ = |one: &[LoggedWrite], other: &[LoggedWrite]| {
+            one.iter().any(|entry| entry_at(other, entry.offset).is_some_and(|it| it != *entry))
+        };
+        let of_leader = last_leader.and_then(|leader| self.logs.get(&leader));
+
+        let logs = replicas.iter().filter_map(|replica| self.logs.get(replica));
+        let logs = logs.filter(|log| of_leader.is_none_or(|last| !differ(last, log)));
+        logs.clone().any(|one| logs.clone().any(|other| differ(one, other)))
+    }
+
     fn count_loss(
         &mut self,
         write: LoggedWrite,
@@ -182,12 +191,8 @@ impl Losses {
 
         let is_forced = |election: &UnsafeElection| {
             let is_skipped = |broker| election.skipped.contains(broker);
-            copies.keys().any(is_skipped)
+            (election.is_forced || copies.keys().any(is_skipped))
                 && copies.keys().all(|broker| is_skipped(broker) || looks_older(broker))
-        };
-        let is_ambiguous = |election: &UnsafeElection| {
-            election.last_leader.is_some_and(|leader| !copies.contains_key(&leader))
-                && copies.keys().all(looks_older)
         };
 
         if copies.is_empty() {
@@ -196,8 +201,6 @@ impl Losses {
             self.counts.forced += 1;
         } else if elections.iter().any(|election| election.trusts_crashed_leader) {
             self.counts.without_elr += 1;
-        } else if elections.iter().any(is_ambiguous) {
-            self.counts.ambiguous += 1;
         } else {
             let holders: Vec<_> = copies.keys().collect();
             let ends: BTreeMap<_, _> = (self.logs.iter())
@@ -251,7 +254,7 @@ mod tests {
             ([None, Some(1), None], 1, None, None),
             ([None, Some(1), None], 1, Some(2), Some(LostWrites { forced: 1, ..none })),
             ([None, Some(1), Some(1)], 1, Some(3), None),
-            ([Some(2), Some(1), None], 3, None, Some(LostWrites { ambiguous: 1, ..none })),
+            ([Some(2), Some(1), None], 3, None, None),
             ([Some(2), Some(1), None], 1, None, None),
             ([Some(2), Some(1), Some(1)], 3, None, None),
         ];
@@ -261,7 +264,6 @@ mod tests {
                 .logs
                 .extend((1..).map(NodeId).zip(logs.map(|epoch| Vec::from_iter(epoch.map(entry)))));
             losses.pending.push(UnsafeElection {
-                last_leader: Some(NodeId(3)),
                 skipped: skipped.into_iter().map(NodeId).collect(),
                 ..UnsafeElection::default()
             });

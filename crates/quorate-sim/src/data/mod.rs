@@ -14,7 +14,7 @@
 //! | Invariant | Checked |
 //! |---|---|
 //! | A record that was acknowledged or consumed is never lost or moved, except for one of the causes that [`LostWrites`] counts. Every replica that can be elected has it. | at acknowledgements, changes of the metadata, faults and intervals |
-//! | A log that [syncs its appends](Replication::SYNCS_APPENDS) loses no entry in a crash. With the default settings, its only losses are [ambiguous](LostWrites::ambiguous). | when the next process opens the log, and at the end |
+//! | A log that [syncs its appends](Replication::SYNCS_APPENDS) loses no entry in a crash. With the default settings, it loses a write only if an operator has to choose between diverged logs. | when the next process opens the log, and at the end |
 //! | No record is doubled, skipped or reordered, if [the storage detects retries](Replication::IS_IDEMPOTENT). | the same |
 //! | With the default settings, no election is unclean while at most one replica has lost its disk, or has stopped uncleanly since the ISR was last full. | at changes of the metadata |
 //! | A shutdown without a fault of the storage is marked as clean. | at the next registration |
@@ -57,10 +57,10 @@
 //!
 //! | Method | Duties |
 //! |---|---|
-//! | `recover` | It returns each replica, also one that is not assigned, and leaves that one alone. It ignores the metadata log. It returns each of several copies. Damage after a clean stop is reported, not removed. |
+//! | `recover` | It returns each replica with its id, also one that is not assigned, and leaves that one alone. It ignores the metadata log. It returns each of several copies. Damage after a clean stop is reported, not removed. |
 //! | `assign` | It uses the copy in the named directory, gives the replica its role, and keeps the records when it is called again. |
 //! | `remove` | It accepts a replica that has failed or was never assigned, stops the replica, and deletes or quarantines its records. A quarantine overwrites nothing. The removal is durable before the next log is used. |
-//! | `close` | It stops the writes, and makes all records durable. |
+//! | `close` | It stops the writes, and makes all records durable. A failed sync is an error. |
 //! | `measure` | It returns the sizes in the order of the request. The sizes include checkpoints, and the free space includes the sizes. |
 //!
 //! The stories do not know your format. They find records by comparing the files after a long log

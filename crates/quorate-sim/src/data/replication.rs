@@ -42,7 +42,7 @@ pub trait Replication {
     const IS_IDEMPOTENT: bool = false;
 
     /// Whether [`ReplicaLog::append`] makes its entries durable. The simulator then also checks
-    /// that no power failure shortens a log.
+    /// that no power failure shortens a log. Set this if [`ReplicaLog::syncs_appends`] is true.
     const SYNCS_APPENDS: bool = false;
 
     /// Whether the storage can quarantine records on the simulated disk, which renames no

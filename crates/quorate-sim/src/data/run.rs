@@ -40,6 +40,8 @@ pub struct DataStats {
     pub leader_changes: u64,
     /// The number of unclean elections.
     pub unclean_elections: u64,
+    /// How often an operator has requested unclean elections.
+    pub forced_elections: u64,
     /// How often a follower has installed a snapshot, or has begun at its leader's start.
     pub snapshots: u64,
     /// With the repair: the number of replicas that have been replaced.
@@ -206,7 +208,8 @@ impl<R: Replication> Workload for DataSimulation<R> {
 
         let lost = self.invariants.lost_writes();
         let is_safe = self.invariants.settings == DurabilitySettings::SAFE;
-        if R::SYNCS_APPENDS && is_safe && lost.total() > lost.ambiguous {
+        let given_up = if self.invariants.forced_elections > 0 { lost.forced } else { 0 };
+        if R::SYNCS_APPENDS && is_safe && lost.total() > given_up {
             return Err(InvariantViolation::new(
                 "synced writes survive the loss of one disk",
                 lost.to_string(),
@@ -237,6 +240,7 @@ impl<R: Replication> Workload for DataSimulation<R> {
             consumed: self.invariants.consumed,
             leader_changes: self.invariants.leader_changes,
             unclean_elections: self.invariants.unclean_elections(),
+            forced_elections: self.invariants.forced_elections,
             snapshots: self.snapshots,
             replaced_replicas: self.replaced_replicas,
             lost: self.invariants.lost_writes(),
@@ -336,6 +340,7 @@ impl<R: Replication> DataSimulation<R> {
         mut is_reached: impl FnMut(&mut Self) -> Result<bool, InvariantViolation>,
     ) -> CheckResult {
         let until = self.nodes.now + RECOVERY_TIMEOUT;
+        let mut operator_at = self.nodes.now + RECOVERY_TIMEOUT / 4;
         while self.nodes.now < until {
             self.run_for(POLL_INTERVAL)?;
             if is_reached(self)? {
@@ -344,6 +349,11 @@ impl<R: Replication> DataSimulation<R> {
 
             // A shutdown that was requested during the faults may end only now.
             self.nodes.start_all()?;
+
+            if self.nodes.now >= operator_at {
+                operator_at = self.nodes.now + RECOVERY_TIMEOUT / 4;
+                self.choose_between_diverged_logs()?;
+            }
         }
 
         let partitions: Vec<_> =

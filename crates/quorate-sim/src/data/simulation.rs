@@ -108,15 +108,15 @@ impl<R: Replication> DataSimulation<R> {
     ) -> DataSimulation<R> {
         let storages = nodes.cluster.spec.storages.iter();
         let brokers = storages.map(|(id, config)| (*id, DataBroker::new(config))).collect();
+        let format = WriteFormat { decode: R::decode, is_idempotent: R::IS_IDEMPOTENT };
+        let mut invariants = DataInvariants::new(settings, format);
+        invariants.syncs_appends = R::SYNCS_APPENDS;
         DataSimulation {
             brokers,
             partitions: Vec::new(),
             producers: Vec::new(),
             pause_max: Duration::from_millis([25, 50, 80][nodes.rng.index(3)]),
-            invariants: DataInvariants::new(
-                settings,
-                WriteFormat { decode: R::decode, is_idempotent: R::IS_IDEMPOTENT },
-            ),
+            invariants,
             workload: None,
             disaster: None,
             has_repair: false,

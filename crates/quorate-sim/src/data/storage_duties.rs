@@ -40,9 +40,11 @@ const COMBINATIONS: [(bool, bool); 4] =
 
 /// Returns the first duty that the storage neglects. Later stories rely on the earlier duties.
 pub(super) fn check<R: Replication>() -> CheckResult {
-    let duties: [(_, fn() -> Outcome); 13] = [
+    let duties: [(_, fn() -> Outcome); 15] = [
         ("`assign` gives a replica its role, and keeps its records", assigns_roles::<R>),
+        ("`recover` returns the ids of the replicas", returns_ids::<R>),
         ("`close` stops the writes, and makes all records durable", closes::<R>),
+        ("`close` reports a failed sync", reports_failed_close::<R>),
         ("`recover` returns unassigned replicas, and leaves them alone", spares_unassigned::<R>),
         ("`recover` ignores the metadata log", ignores_metadata_log::<R>),
         ("`recover` returns each copy, and `assign` chooses one", returns_each_copy::<R>),
@@ -105,6 +107,40 @@ fn closes<R: Replication>() -> Outcome {
         require(broker.entries(id)? == written, lost)?;
     }
     Ok(())
+}
+
+/// File names often separate the topic's id from the index by a character that the id can contain.
+fn returns_ids<R: Replication>() -> Outcome {
+    for text in ["AbcdefghijklmnopqrstuQ", "Abcde-ghij-12-opq_stuQ"] {
+        let topic = text.parse().map_err(|_| "the id is invalid")?;
+        let id = PartitionId::new(TopicId(topic), 12);
+        let mut broker = Broker::<R>::start()?;
+        broker.create(id, FIRST, 3)?;
+
+        let found = broker.stop_and_restart(&[id])?;
+        let detail = format!("`recover` returns {found:?} for {id}; an id can contain `-` and `_`");
+        require(found[FIRST] == [id], &detail)?;
+    }
+    Ok(())
+}
+
+/// After a clean stop, the controller may elect a replica without a comparison.
+fn reports_failed_close<R: Replication>() -> Outcome {
+    let mut broker = Broker::<R>::start()?;
+    let id = partition(0);
+    let written = broker.create(id, FIRST, 3)?;
+
+    broker.files.fail_syncs(0, u64::MAX);
+    if broker.close().is_err() || broker.directories[FIRST].has_failed() {
+        return Ok(());
+    }
+
+    broker.files.crash(Crash::LoseUnsynced);
+    let found = broker.restart(true, &[id])?;
+    let detail = "`close` has succeeded although its sync has failed, and records are lost";
+    require(found[FIRST] == [id], detail)?;
+    broker.assign(id, FIRST, IDLE)?;
+    require(broker.entries(id)? == written, detail)
 }
 
 fn spares_unassigned<R: Replication>() -> Outcome {
@@ -376,6 +412,13 @@ fn measures<R: Replication>() -> Outcome {
         require(used >= least && long.space.available_bytes <= long.space.total_bytes, &detail)?;
     }
     Ok(())
+}
+
+/// The size that the storage reports for a log with one entry. A storage that allocates whole
+/// blocks grows in such steps.
+pub(super) fn smallest_log_bytes<R: Replication>() -> u64 {
+    let measured = measure_log::<R>(1, false).ok().flatten();
+    measured.and_then(|(usage, _)| usage.replica_bytes.get(1).copied()).unwrap_or(0)
 }
 
 /// Measures a log between two empty ones. Also returns the true bytes of all files.

@@ -43,6 +43,12 @@ enum Mistake {
     NeverSyncsRemoval,
     MeasuresInSortedOrder,
     MeasuresConstantSpace,
+    SplitsAtFirstDash,
+    HidesFailedSyncs,
+    /// The replica fails its directory, so this does no harm.
+    IgnoresErrorsOfClose,
+    /// No mistake: each append is synced, and the file is padded with zeros.
+    GrowsInBlocks,
 }
 
 thread_local! {
@@ -83,7 +89,7 @@ impl ReplicaLog for Log {
 
     fn append(&mut self, entries: &[LogEntry]) -> io::Result<()> {
         self.entries.extend_from_slice(entries);
-        Ok(())
+        if self.mistake == GrowsInBlocks { self.sync() } else { Ok(()) }
     }
 
     fn truncate(&mut self, end: Offset) -> io::Result<()> {
@@ -92,9 +98,18 @@ impl ReplicaLog for Log {
     }
 
     fn sync(&mut self) -> io::Result<()> {
+        let mut bytes = serde_json::to_vec(&self.entries)?;
+        if self.mistake == GrowsInBlocks {
+            bytes.resize(bytes.len().next_multiple_of(4096), 0);
+        }
+
         self.file.truncate(0)?;
-        self.file.write_at(0, &serde_json::to_vec(&self.entries)?)?;
-        if self.mistake == SkipsSync { Ok(()) } else { self.file.sync() }
+        self.file.write_at(0, &bytes)?;
+        match self.mistake {
+            SkipsSync => Ok(()),
+            HidesFailedSyncs => self.file.sync().or(Ok(())),
+            _ => self.file.sync(),
+        }
     }
 }
 
@@ -109,7 +124,9 @@ fn log_path(id: PartitionId, directory: &ReplicaDirectory) -> PathBuf {
 }
 
 fn parse_name(name: &str) -> Option<PartitionId> {
-    let (topic, index) = name.strip_suffix(".log")?.rsplit_once('-')?;
+    let name = name.strip_suffix(".log")?;
+    let parts = if MISTAKE.get() == SplitsAtFirstDash { name.split_once('-') } else { name.rsplit_once('-') };
+    let (topic, index) = parts?;
     Some(PartitionId::new(TopicId(topic.parse().ok()?), index.parse().ok()?))
 }
 
@@ -118,7 +135,10 @@ impl Storage {
         let mistake = mistake_in(directory);
         let path = log_path(id, directory);
         let file = self.files.open(&path, OpenMode::Write)?;
-        let bytes = self.files.read_all(&path, u64::MAX)?;
+        let mut bytes = self.files.read_all(&path, u64::MAX)?;
+        while mistake == GrowsInBlocks && bytes.last() == Some(&0) {
+            bytes.pop();
+        }
 
         let may_repair =
             !directory.was_closed_cleanly() || matches!(mistake, RepairsAfterCleanStop | SkipsSync);
@@ -225,6 +245,10 @@ impl ReplicaStorage for Storage {
 
     fn close(&mut self, directory: &ReplicaDirectory) -> io::Result<()> {
         let mistake = mistake_in(directory);
+        if [HidesFailedSyncs, IgnoresErrorsOfClose].contains(&mistake) {
+            self.replicas.values_mut().for_each(|replica| drop(replica.close()));
+            return self.files.sync_dir(directory.path()).or(Ok(()));
+        }
         if mistake != SkipsClose {
             self.replicas.values_mut().try_for_each(PartitionReplica::close)?;
         }
@@ -329,6 +353,8 @@ fn each_neglected_duty_of_a_storage_is_named() {
         (SkipsClose, "`close` stops the writes"),
         (SkipsSync, "makes all records durable"),
         (ClosesWithoutDirectorySync, "makes all records durable"),
+        (HidesFailedSyncs, "`close` reports a failed sync"),
+        (SplitsAtFirstDash, "`recover` returns the ids"),
         (HidesUnassigned, "returns unassigned replicas"),
         (DeletesUnassigned, "leaves them alone"),
         (DeletesForeignFiles, "ignores the metadata log"),
@@ -358,4 +384,21 @@ fn each_neglected_duty_of_a_storage_is_named() {
 fn a_storage_can_waive_the_quarantine_but_no_other_duty() {
     assert_eq!(run::<false>(DeletesUnknown, 1, 0), None);
     assert!(run::<false>(NeverSyncsRemoval, 1, 0).is_some());
+}
+
+#[test]
+fn a_replica_that_cannot_sync_when_it_closes_fails_its_directory() {
+    assert_eq!(run::<true>(IgnoresErrorsOfClose, 1, 0), None);
+}
+
+#[test]
+fn a_log_that_grows_in_blocks_passes_a_run_with_the_repair() {
+    MISTAKE.set(GrowsInBlocks);
+    let mut options = RunOptions::default();
+    options.steps = 0;
+    options.has_repair = true;
+    for seed in 1..=2 {
+        let report = data::run::<Simulated<true>>(seed, options);
+        assert!(report.violation.is_none(), "{report}");
+    }
 }

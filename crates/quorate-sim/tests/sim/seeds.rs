@@ -39,7 +39,7 @@ fn run_seeds(first: u64, seeds: u64) {
 
 #[test]
 fn the_first_seeds_violate_no_invariant() {
-    run_seeds(1, 3);
+    run_seeds(1, 5);
 }
 
 #[test]

@@ -152,6 +152,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
             supported_key("leader.imbalance.check.interval.seconds", ""),
             supported_key("unclean.leader.election.enable", ""),
             supported_key("unclean.leader.election.interval.ms", ""),
+            supported_key("quorate.broker.client.config", "quorate only: a file like that of `--command-config`, with which the active controller [reads the logs of stock brokers](health.md#after-all-replicas-have-crashed). It is read at the start"),
             supported_key("quorate.unclean.recovery.timeout.ms", "quorate only: how long an election that [compares logs](../replicated-store.md#what-survives-which-failure) waits for replicas that are down"),
             supported_key("remote.log.storage.system.enable", "allows topics to use tiered storage. The brokers move the data to remote storage, not the controller"),
         ],

@@ -103,6 +103,9 @@ pub(super) fn controller_spec(
     for warning in &security.warnings {
         tracing::warn!("{warning}");
     }
+    let broker_file = settings.text_value("quorate.broker.client.config");
+    let broker_security =
+        broker_file.map(|file| super::load_client_security(Path::new(&file))).transpose()?;
     let limits = connection_limits(settings, &controller.listener_names())?;
     let sockets = open_listeners(&mut controller.listeners, settings)?;
 
@@ -121,6 +124,7 @@ pub(super) fn controller_spec(
         .map(|(listener, security)| ListenerSpec { endpoint: listener.endpoint, security })
         .collect();
     spec.client_security = security.outgoing;
+    spec.broker_security = broker_security;
     spec.bootstrap_servers = controller.quorum.bootstrap_servers;
     spec.static_voters = controller.quorum.static_voters;
     spec.is_from_settings = true;

@@ -218,7 +218,7 @@ impl<'a, L: ReplicaLog> Case<'a, L> {
             entries.push(entry);
         }
 
-        if self.suite.syncs_appends {
+        if self.suite.syncs_appends || self.log().syncs_appends() {
             self.model.durable_end = self.model.end().offset;
         }
         self.call(format!("append({})", describe(&entries)), |log| log.append(&entries))

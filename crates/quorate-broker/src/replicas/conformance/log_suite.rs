@@ -56,8 +56,9 @@ pub(super) type StoreCheckpoint<L> = fn(&mut L, LogPosition) -> io::Result<()>;
 /// }
 /// ```
 ///
-/// The suite cannot cut the power or interrupt a call. So it cannot see a missing `fsync`, a buffer
-/// that only `Drop` writes out, a torn write, or what an error leaves behind.
+/// **Let `open` cut the power first,** for example with `MemVfs::crash` on a simulated disk. On
+/// real files the suite cannot see a missing `fsync`. It never interrupts a call, so it does not
+/// see a torn write, or what an error leaves behind.
 #[derive(Debug)]
 pub struct ReplicaLogSuite<L> {
     cases: u64,
@@ -99,6 +100,7 @@ impl<L: ReplicaLog> ReplicaLogSuite<L> {
     }
 
     /// Also requires that a reopening finds the entries which were appended after the last `sync`.
+    /// That is required anyway of a log that [says so](ReplicaLog::syncs_appends).
     #[must_use]
     pub fn syncs_appends(self) -> Self {
         ReplicaLogSuite { syncs_appends: true, ..self }

@@ -105,7 +105,7 @@ impl ComparedPartition {
     /// Whether the command may advise the election of `replica` (rule 5).
     pub fn may_offer(&self, replica: &Replica) -> bool {
         let is_empty = replica.state.is_presumed_empty
-            || replica.log.as_ref().is_ok_and(|log| !has_records(log));
+            || replica.log.as_ref().is_ok_and(|log| !log.has_entries());
         !is_empty || !self.replicas.iter().any(Replica::is_running_and_unread)
     }
 }
@@ -131,9 +131,7 @@ impl Replica {
             (_, Err(_)) => return self.id() == other.id(),
         };
 
-        // Without an epoch, nothing shows that the expired records were the same as the others.
-        let is_incomparable = own.last_entry().is_none() && has_records(theirs);
-        own.contains(theirs) == Some(true) && !is_incomparable && !self.lacks_start_of(other)
+        own.covers(theirs) && !self.lacks_start_of(other)
     }
 
     fn is_ahead_of(&self, other: &Replica) -> bool {
@@ -151,12 +149,8 @@ impl Replica {
 
         // These are the log start offsets. The epochs of a compacted log can begin later, although
         // the log has lost nothing.
-        self.state.is_presumed_empty && has_records(theirs) && other.state.start < self.state.start
+        self.state.is_presumed_empty && theirs.has_entries() && other.state.start < self.state.start
     }
-}
-
-pub fn has_records(log: &LogEpochs) -> bool {
-    log.start < log.end()
 }
 
 impl Proposal<'_> {

@@ -10,7 +10,7 @@ use quorate::protocol::messages::describe_offline_partitions::OfflinePartition;
 use quorate_controller::__private::LogEpochs;
 use serde_json::json;
 
-use super::proposal::{Choices, ComparedPartition, Outcome, Proposal, Replica, has_records};
+use super::proposal::{Choices, ComparedPartition, Outcome, Proposal, Replica};
 use crate::output::{print_error, print_verdict_json};
 use crate::remote::rebalance::join_ids;
 
@@ -306,7 +306,7 @@ fn describe_loss(winner: &Replica, replica: &Replica) -> Option<String> {
     let (Ok(kept), Ok(log)) = (&winner.log, &replica.log) else {
         return Some("whatever only this replica has would be lost".to_owned());
     };
-    if !has_records(log) {
+    if !log.has_entries() {
         return Some(format!(
             "it has no records, but its offsets below {} may be used again",
             log.end()

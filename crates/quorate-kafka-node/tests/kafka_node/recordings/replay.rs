@@ -120,10 +120,7 @@ impl Replay {
 
     /// The configuration of the recorded controllers, with their placements.
     pub fn controller_config(&self) -> ControllerConfig {
-        // The recorded clusters have Kafka's defaults.
         let mut settings = ControllerConfig::default();
-        settings.default_replication_factor = 1;
-        settings.static_configs.insert("min.insync.replicas".to_owned(), "1".to_owned());
         settings.authorizer.clone_from(&self.authorizer);
         settings.leader_imbalance_check_interval = Some(Duration::from_secs(20));
         settings.delegation_tokens = Some(DelegationTokenConfig::new("secret"));

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_kafka_node::startup::{bootstrap_records, default_bootstrap_records};
 use quorate_node::io::Address;
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_storage::vfs::MemVfs;
@@ -51,9 +52,15 @@ pub fn disk(spec: &FormatSpec) -> MemVfs {
 /// Adds a controller without starting it.
 pub fn add_controller(replay: &mut Replay, spec: &FormatSpec) {
     let id = spec.node;
-    let controller_config = replay.controller_config();
+    let disk = disk(spec);
+
+    // With explicit records, the cluster has Kafka's defaults, as the recorded ones had.
+    let mut controller_config = replay.controller_config();
+    let records = bootstrap_records(&disk, std::path::Path::new(METADATA_LOG_DIR)).unwrap();
+    controller_config.bootstrap_records = Some(records.unwrap_or_else(default_bootstrap_records));
+
     let snapshots = replay.has_frequent_snapshots;
-    replay.cluster.add_machine(id, disk(spec), true);
+    replay.cluster.add_machine(id, disk, true);
     replay.cluster.set_address(id, address(id.0));
     let config = replay.cluster.config(id);
     config.controller = controller_config;

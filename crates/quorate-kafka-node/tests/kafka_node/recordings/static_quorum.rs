@@ -3,8 +3,13 @@
 
 use std::time::Duration;
 
+use quorate_metadata::ConfigKind;
 use quorate_metadata::authorizer::AuthorizerConfig;
 use quorate_node::io::Address;
+use quorate_protocol::messages::IncrementalAlterConfigsRequest;
+use quorate_protocol::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig,
+};
 use quorate_types::NodeId;
 
 use super::recording::{self, Entry};
@@ -15,6 +20,8 @@ use crate::fixtures::TestCluster;
 const RECORDING: &str = include_str!("data/static-quorum.txt");
 const CONTROLLERS: [(i32, &str); 3] =
     [(1, "sYXBK4BBUy0eaH0AfO_ANg"), (2, "lgMYX6PTrW0O_02sIX6Dqw"), (3, "E3nFNTkezkamDQ8MdXF8Rw")];
+/// The exchange that upgrades the features to those of 4.2.
+const ELR_ENABLED_AT: usize = 171;
 /// The controller that joins.
 const JOINING_CONTROLLER: (i32, &str) = (7, "1Xe5CGczspBzjbYnWJDTzw");
 /// Recorded requests between controllers that quorate does not send:
@@ -52,6 +59,18 @@ fn replay(seed: u64) -> Replay {
         replay.cluster.start(spec.node);
     }
     replay
+}
+
+/// Stores the minimum ISR that Kafka chooses by itself when ELR is enabled.
+fn choose_min_isr(cluster: &mut TestCluster) {
+    let resources = vec![AlterConfigsResource {
+        resource_type: ConfigKind::BROKER.0,
+        configs: vec![AlterableConfig::set_or_delete("min.insync.replicas", Some("1".into()))],
+        ..Default::default()
+    }];
+    let request = IncrementalAlterConfigsRequest { resources, ..Default::default() };
+    let active = cluster.active_controller().unwrap();
+    cluster.call(active, &request.into()).unwrap();
 }
 
 /// Applies an `event` line: stops, moves or adds a controller.
@@ -98,6 +117,10 @@ fn responses_equal_those_of_a_recorded_quorum_with_static_voters() {
                 {
                     replay.advance_to(exchange.recorded_at_micros);
                     map_epoch(&mut replay, 1, 1);
+                }
+                if exchange.number == ELR_ENABLED_AT {
+                    replay.advance_to(exchange.recorded_at_micros);
+                    choose_min_isr(&mut replay.cluster);
                 }
                 replay.send_and_compare(&exchange);
             }

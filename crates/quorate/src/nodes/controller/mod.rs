@@ -5,6 +5,7 @@ mod audit_log;
 pub(crate) mod certificates;
 pub(crate) mod dynamic_quotas;
 mod event_log;
+mod log_reader;
 mod spec;
 mod start;
 

@@ -139,6 +139,7 @@ pub struct ControllerSpec {
     /// Empty if the id comes from the directory or from the peers, or is drawn for a new cluster.
     pub(crate) cluster_id: String,
     pub(crate) client_security: ClientSecurity,
+    pub(crate) broker_security: Option<ClientSecurity>,
     /// `None` if the directory must be formatted.
     pub(crate) start_mode: Option<StartMode>,
     /// How the operator permits this controller to bootstrap a cluster.
@@ -240,6 +241,7 @@ impl ControllerSpec {
             vfs: Arc::new(OsVfs),
             listeners: vec![ListenerSpec { endpoint, security: ListenerSecurity::default() }],
             client_security: ClientSecurity::default(),
+            broker_security: None,
             bootstrap_servers: Vec::new(),
             static_voters: None,
             raft: default_raft_config(ReplicaKey::new(node, None)),
@@ -291,6 +293,17 @@ impl ControllerSpec {
     /// Sets how connections to the other controllers are encrypted and authenticated.
     pub fn with_client_security(mut self, security: ClientSecurity) -> ControllerSpec {
         self.client_security = security;
+        self
+    }
+
+    /// Sets how the active controller connects to stock brokers, whose logs it compares after all
+    /// replicas of a partition have crashed. The principal needs Read on the topics.
+    ///
+    /// By default the controller uses a broker's SSL listener with its own certificate, or a
+    /// PLAINTEXT listener. It never sends its own password to a broker.
+    #[doc(alias = "quorate.broker.client.config")]
+    pub fn with_broker_security(mut self, security: ClientSecurity) -> ControllerSpec {
+        self.broker_security = Some(security);
         self
     }
 

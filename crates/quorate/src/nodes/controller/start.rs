@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use quorate_controller::__private::{LogReader, with_log_reader};
 use quorate_controller::{ControllerConfig, QuorumController};
 use quorate_engine::EngineConfig;
 use quorate_kafka_node::controller::{
@@ -38,6 +39,7 @@ use tokio::runtime::Handle;
 
 use super::dynamic_quotas::DynamicQuotas;
 use super::event_log::start_event_log;
+use super::log_reader::log_reader;
 use super::{ControllerSpec, ListenerSpec, NODE_KIND};
 use crate::box_future::BoxFuture;
 use crate::nodes::format::default_features;
@@ -381,6 +383,7 @@ impl ControllerSpec {
             },
             state,
             certificates: sockets.certificates(),
+            log_reader: log_reader(&self.client_security, self.broker_security.clone()),
             can_be_joined: self.can_be_joined(),
             cluster_id,
         })
@@ -455,6 +458,7 @@ struct ControllerParts {
     security: SecurityConfig,
     state: PersistentState,
     certificates: LoadedCertificates,
+    log_reader: LogReader,
     can_be_joined: bool,
     /// Tells other threads the cluster's id.
     cluster_id: Arc<OnceLock<String>>,
@@ -472,6 +476,7 @@ impl ControllerParts {
         let start = clock.mono();
         let controller = QuorumController::new(&self.quorum.cluster_id, self.settings)
             .with_clock(move || clock.mono().since(start));
+        let controller = with_log_reader(controller, self.log_reader);
 
         let mut rng = os_seeded_rng();
         let incarnation = IncarnationId(rng.uuid());

@@ -1,0 +1,291 @@
+//! A full node reads the logs of stock brokers, and compares them before it elects a crashed
+//! leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quorate_controller::__private::{
+    LogEpochs, LogRead, explain_missing_leader, unreadable_brokers, with_log_reader,
+};
+use quorate_controller::QuorumController;
+use quorate_metadata::__private::safe_defaults_record;
+use quorate_metadata::PartitionId;
+use quorate_protocol::extensions::{BrokerSession, Extension};
+use quorate_types::{ErrorCode, LeaderEpoch, Offset, TopicId};
+
+use crate::alter_partition::assign_directory;
+use crate::cluster::*;
+
+/// The epochs and their ends, newest first.
+type Log = &'static [(i32, i64)];
+
+const SHORT: Log = &[(0, 10)];
+const LONG: Log = &[(0, 20)];
+const BRANCH: Log = &[(1, 12), (0, 10)];
+
+#[derive(Default)]
+struct Disks {
+    /// A broker without an entry cannot be read.
+    logs: BTreeMap<i32, Log>,
+    read_count: usize,
+}
+
+/// Partitions on the brokers 1, 2 and 3, which have all crashed. Broker 1 has led last.
+struct Outage {
+    cluster: TestController,
+    topic: TopicId,
+    disks: Arc<Mutex<Disks>>,
+    running: BTreeSet<i32>,
+}
+
+impl Outage {
+    fn new() -> Outage {
+        Outage::with(true, "2", 1)
+    }
+
+    fn with(is_new_cluster: bool, min_isr: &str, partitions: usize) -> Outage {
+        let mut config = None;
+        let mut cluster = TestController::with_config(|own| {
+            let marker = is_new_cluster.then(safe_defaults_record);
+            own.bootstrap_records.as_mut().unwrap().extend(marker);
+            config = Some(own.clone());
+        });
+        cluster.start_brokers(3);
+        let replicas = vec![&[2, 3, 1][..]; partitions];
+        let topic =
+            cluster.create_topic_with_configs("t", &replicas, &[("min.insync.replicas", min_isr)]);
+        [3, 2, 1].into_iter().for_each(|broker| cluster.fence_broker(broker));
+
+        let disks = Arc::new(Mutex::new(Disks::default()));
+        let of_reader = disks.clone();
+        let reader = move |read: LogRead| {
+            let mut disks = of_reader.lock().unwrap();
+            disks.read_count += 1;
+            let log = disks.logs.get(&read.broker.0).map(|log| LogEpochs {
+                start: Offset::ZERO,
+                ends: log.iter().map(|&(epoch, end)| (LeaderEpoch(epoch), Offset(end))).collect(),
+            });
+            let logs = log.map(|log| vec![Ok(log); read.logs.len()]);
+            read.result.set(logs.ok_or("connection refused".to_owned().into())).unwrap();
+        };
+        let controller = QuorumController::new(CLUSTER_ID, config.unwrap());
+        cluster.node.fail_over_to(with_log_reader(controller, Arc::new(reader)));
+        cluster.advance_time(10_000);
+        Outage { cluster, topic, disks, running: BTreeSet::new() }
+    }
+
+    fn start(&mut self, broker: i32, log: Option<Log>) {
+        self.disks.lock().unwrap().logs.extend(log.map(|log| (broker, log)));
+        self.cluster.register_broker(broker);
+        self.running.insert(broker);
+        self.run(2);
+    }
+
+    fn run(&mut self, seconds: u32) {
+        for _ in 0..seconds {
+            for &broker in &self.running {
+                let heartbeat = self.cluster.heartbeat_request(broker);
+                assert_eq!(self.cluster.send_heartbeat(heartbeat).error_code, ErrorCode::None);
+            }
+            self.cluster.advance_time(1000);
+        }
+    }
+
+    fn leader(&self) -> Option<i32> {
+        self.cluster.partition("t", 0).leader.map(|leader| leader.0)
+    }
+
+    fn reason(&self) -> String {
+        let node = &self.cluster.node;
+        let (managers, id) = (&node.soft_state().managers, PartitionId::new(self.topic, 0));
+        let timeout = Duration::from_secs(60);
+        explain_missing_leader(node.state(), managers, node.now(), timeout, id).unwrap().reason
+    }
+
+    fn unreadable(&self) -> Vec<i32> {
+        let node = &self.cluster.node;
+        unreadable_brokers(node.state(), &node.soft_state().managers).map(|(id, _)| id.0).collect()
+    }
+}
+
+#[test]
+fn only_a_log_that_contains_all_others_wins_in_whatever_order_the_brokers_return() {
+    let table: [([Log; 3], Option<i32>); 7] = [
+        ([SHORT, LONG, SHORT], Some(2)),
+        ([&[], SHORT, LONG], Some(3)),
+        ([LONG, LONG, LONG], Some(1)),
+        // The last leader has replaced the tail of an earlier leader.
+        ([BRANCH, LONG, SHORT], Some(1)),
+        ([BRANCH, LONG, &[(1, 15), (0, 10)]], Some(3)),
+        // Either branch may have been acknowledged.
+        ([SHORT, LONG, BRANCH], None),
+        ([LONG, SHORT, BRANCH], None),
+    ];
+    for (logs, leader) in table {
+        for (order, min_isr) in
+            [([1, 2, 3], "2"), ([3, 2, 1], "2"), ([1, 3, 2], "2"), ([1, 2, 3], "1")]
+        {
+            let mut outage = Outage::with(true, min_isr, 1);
+            for broker in order {
+                assert_eq!(outage.leader(), None, "{logs:?} {order:?}");
+                outage.start(broker, Some(logs[broker as usize - 1]));
+            }
+            assert_eq!(outage.leader(), leader, "{logs:?} {order:?}");
+        }
+    }
+}
+
+#[test]
+fn nobody_is_given_up_and_the_reason_names_the_command() {
+    for is_new_cluster in [true, false] {
+        let mut outage = Outage::with(is_new_cluster, "2", 1);
+        outage.start(1, Some(SHORT));
+        outage.start(2, Some(SHORT));
+        outage.run(200);
+        assert_eq!(outage.cluster.unregister_broker(3), ErrorCode::None);
+        outage.run(5);
+        assert!(
+            outage.reason().contains("`quorate topics elect --give-up 3`"),
+            "{}",
+            outage.reason()
+        );
+
+        outage.start(3, Some(LONG));
+        assert_eq!(outage.leader(), Some(3));
+    }
+}
+
+#[test]
+fn unregistering_a_known_broker_does_not_end_the_comparison() {
+    let mut outage = Outage::new();
+    outage.start(3, Some(LONG));
+    outage.running.clear();
+    outage.run(20);
+
+    assert_eq!(outage.cluster.unregister_broker(3), ErrorCode::None);
+    outage.start(2, Some(LONG));
+    outage.start(1, Some(SHORT));
+    outage.run(200);
+    assert_eq!(outage.leader(), None);
+}
+
+#[test]
+fn the_wait_for_an_eligible_replica_names_the_command() {
+    let mut outage = Outage::new();
+    outage.start(1, Some(SHORT));
+    outage.start(3, Some(SHORT));
+    let reason = outage.reason();
+    assert!(
+        reason.contains("complete log on broker 2") && reason.contains("--give-up 2`"),
+        "{reason}"
+    );
+}
+
+#[test]
+fn a_slow_start_does_not_use_up_the_timeout_of_an_existing_cluster() {
+    let mut outage = Outage::with(false, "2", 1);
+    for broker in 1..=3 {
+        outage.cluster.register_broker(broker);
+    }
+    outage.run(100);
+
+    outage.running.extend([1, 2, 3]);
+    outage.run(20);
+    assert_eq!(outage.leader(), None);
+
+    outage.disks.lock().unwrap().logs.extend([(1, SHORT), (2, LONG), (3, SHORT)]);
+    outage.run(12);
+    assert_eq!(outage.leader(), Some(2));
+}
+
+#[test]
+fn a_last_leader_without_its_volume_is_left_to_an_operator() {
+    let mut outage = Outage::with(true, "1", 1);
+    outage.start(2, Some(SHORT));
+    outage.start(3, Some(SHORT));
+
+    let directory = fixed_uuid(0x77, 1);
+    let mut registration = outage.cluster.registration_request(1);
+    registration.log_dirs = vec![directory];
+    outage.cluster.send_registration(&registration);
+    outage.disks.lock().unwrap().logs.insert(1, &[]);
+    outage.running.insert(1);
+    outage.run(2);
+    assign_directory(&mut outage.cluster, 1, directory, outage.topic, 0);
+
+    outage.run(200);
+    assert!(outage.reason().contains("has a new disk"), "{}", outage.reason());
+}
+
+#[test]
+fn an_unreadable_broker_is_named_and_retried_with_backoff() {
+    let mut outage = Outage::new();
+    outage.start(3, None);
+    assert_eq!(outage.unreadable(), [0; 0], "the port may not be open yet");
+    outage.run(8);
+    assert_eq!(outage.unreadable(), [3]);
+
+    outage.start(1, Some(SHORT));
+    outage.start(2, Some(SHORT));
+    outage.run(200);
+    assert!(outage.reason().contains("cannot read the log of broker 3: connection refused"));
+    assert!(outage.disks.lock().unwrap().read_count < 50);
+
+    outage.disks.lock().unwrap().logs.insert(3, LONG);
+    outage.run(12);
+    assert_eq!((outage.leader(), outage.unreadable()), (Some(3), vec![]));
+}
+
+#[test]
+fn an_existing_cluster_elects_the_last_leader_after_the_timeout_if_it_cannot_read() {
+    let mut outage = Outage::with(false, "2", 1);
+    [1, 2, 3].into_iter().for_each(|broker| outage.start(broker, None));
+    outage.run(50);
+    assert_eq!(outage.leader(), None);
+    outage.run(25);
+    assert_eq!(outage.leader(), Some(1));
+}
+
+#[test]
+fn an_existing_cluster_keeps_a_longer_log_that_it_has_read() {
+    let mut outage = Outage::with(false, "2", 1);
+    for (broker, log) in [(1, Some(SHORT)), (2, Some(LONG)), (3, None)] {
+        outage.start(broker, log);
+    }
+    outage.run(80);
+    assert_eq!(outage.leader(), Some(2));
+}
+
+#[test]
+fn the_last_leader_wins_among_brokers_of_an_own_driver_that_report_no_logs() {
+    let mut outage = Outage::new();
+    for broker in [2, 3, 1, 2, 3, 1] {
+        if outage.running.insert(broker) {
+            outage.cluster.register_broker(broker);
+        }
+        let mut heartbeat = outage.cluster.heartbeat_request(broker);
+        BrokerSession::default().add_to(&mut heartbeat.unknown_tags);
+        outage.cluster.send_heartbeat(heartbeat);
+    }
+    outage.cluster.advance_time(2000);
+    assert_eq!((outage.leader(), outage.disks.lock().unwrap().read_count), (Some(1), 0));
+}
+
+#[test]
+fn a_requested_election_takes_the_last_leader_at_once() {
+    let mut outage = Outage::with(true, "1", 1);
+    outage.start(1, Some(SHORT));
+    assert_eq!(outage.cluster.elect_leaders(1, Some(("t", 0)))[0].2, ErrorCode::None);
+    assert_eq!(outage.leader(), Some(1));
+}
+
+#[test]
+fn thousands_of_logs_take_few_reads() {
+    let mut outage = Outage::with(true, "2", 2_500);
+    for (broker, log) in [(1, SHORT), (2, LONG), (3, SHORT)] {
+        outage.start(broker, Some(log));
+    }
+    assert_eq!(outage.cluster.image().topics().leaderless_count(), 0);
+    assert!(outage.disks.lock().unwrap().read_count <= 3 * 6);
+}
