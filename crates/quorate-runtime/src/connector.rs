@@ -78,7 +78,7 @@ impl ClientSecurity {
         self.credentials.as_ref()
     }
 
-    /// The configuration of a low-level client with this security and the current certificates.
+    /// The configuration of a low-level client with this security.
     pub fn connection_config(&self) -> ConnectionConfig {
         let mut config = ConnectionConfig::default();
         config.credentials = self.credentials.clone();

@@ -145,6 +145,8 @@
 pub mod admin;
 pub mod backup;
 mod box_future;
+#[cfg(feature = "tls")]
+mod certificates;
 mod client_options;
 pub mod health;
 mod manager_client;
@@ -157,7 +159,7 @@ mod stock_logs;
 
 pub use manager_client::{ManagerCallError, ManagerClient};
 #[cfg(feature = "tls")]
-pub use nodes::controller::certificates::CertificateError;
+pub use certificates::CertificateError;
 pub use nodes::{
     BrokerHandle, BrokerListener, BrokerSpec, ClientConnection, ControllerSpec, FormatOptions,
     ListenerSecurity, ListenerSpec, MetadataUpdate, MetadataWatch, ObserverError, ObserverSpec,
@@ -258,6 +260,8 @@ pub mod tls {
         ClientAuth, ClientTls, KeyStore, ServerTls, TlsError, TlsOptions, TrustStore,
         trust_from_pem,
     };
+
+    pub use crate::certificates::watch_pem_files;
 }
 
 /// For `quorate recover`, which passes types of internal crates. This module can change in any

@@ -10,6 +10,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::handshake_thread::HandshakeThread;
+use super::trial_handshake::describe_handshake_error;
 use super::{ListenerTls, ServerTls, certificate_subject};
 use crate::acceptor::{Acceptor, PendingConnection};
 use crate::connection::{ConnectionStream, EncryptedStream};
@@ -76,7 +77,7 @@ impl Handshakes {
                 }
                 Err(error) => (error.to_string(), None),
             },
-            Ok(Err((error, stream))) => (error.to_string(), Some(stream)),
+            Ok(Err((error, stream))) => (describe_handshake_error(&error), Some(stream)),
             Err(_elapsed) => ("the handshake timed out".to_owned(), None),
         };
 
@@ -96,7 +97,9 @@ impl ServerTls {
         has_sasl: bool,
     ) -> io::Result<(Box<dyn EncryptedStream>, Option<String>)> {
         let tls = self.0.current();
-        let stream = TlsAcceptor::from(tls.config.clone()).accept(socket).await?;
+        let accepted = TlsAcceptor::from(tls.config.clone()).accept(socket).await;
+        let stream = accepted
+            .map_err(|error| io::Error::new(error.kind(), describe_handshake_error(&error)))?;
         let subject = tls.client_name(&stream, has_sasl)?;
         Ok((Box::new(stream), subject))
     }

@@ -13,10 +13,12 @@
 //! Sessions are not resumed if the other side has to present a certificate: the certificate would
 //! not be verified again, so an expired certificate would still be accepted.
 
+mod any_usage;
 mod connect;
 mod handshake_thread;
 mod handshakes;
 mod own_certificate;
+mod pem;
 mod reloadable;
 mod subject;
 mod trial_handshake;
@@ -30,7 +32,6 @@ use parking_lot::Mutex;
 use quorate_node::certificates::{CertificateStore, LoadedCertificate};
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
@@ -38,11 +39,14 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion
 pub(crate) use self::connect::is_tls_error;
 pub(crate) use self::handshakes::Handshakes;
 use self::own_certificate::{check_server_usage, usable_key};
+use self::pem::describe_pem_error;
+pub use self::pem::{certificates_from_pem, private_key_from_pem};
 use self::reloadable::ReloadableConfig;
 pub use self::subject::certificate_subject;
 use self::subject::describe_certificate;
 pub use self::trust_anchors::is_self_issued;
-use self::trust_anchors::{find_leaf_without_issuer, is_leaf};
+use self::trust_anchors::{find_leaf_without_issuer, is_authority};
+use self::verify::ServerVerifier;
 
 /// A private key and its certificates.
 pub struct KeyStore {
@@ -58,11 +62,7 @@ impl KeyStore {
     /// # Errors
     /// If there is no private key, or something cannot be read.
     pub fn from_pem(text: &[u8]) -> Result<KeyStore, TlsError> {
-        let chain = CertificateDer::pem_slice_iter(text).collect::<Result<_, _>>();
-        Ok(KeyStore {
-            chain: chain.map_err(TlsError::Pem)?,
-            key: PrivateKeyDer::from_pem_slice(text).map_err(TlsError::Pem)?,
-        })
+        Ok(KeyStore { chain: certificates_from_pem(text)?, key: private_key_from_pem(text)? })
     }
 }
 
@@ -88,12 +88,17 @@ impl TrustStore {
         let mut roots = RootCertStore::empty();
         let mut authorities = RootCertStore::empty();
         let mut leaves = Vec::new();
-        for certificate in certificates {
+        for (position, certificate) in (1..).zip(certificates) {
             roots.add(certificate.clone()).map_err(TlsError::Trust)?;
-            if is_leaf(certificate) {
-                leaves.push(certificate.clone().into_owned());
-            } else {
+            if subject::parse_fields(certificate).is_none() {
+                tracing::warn!(
+                    "certificate {position} of a trust store is malformed, so it is ignored; issue it again"
+                );
+            }
+            if is_authority(certificate) {
                 authorities.add(certificate.clone()).map_err(TlsError::Trust)?;
+            } else {
+                leaves.push(certificate.clone().into_owned());
             }
         }
 
@@ -123,8 +128,7 @@ impl PartialEq for TrustStore {
 /// # Errors
 /// If a certificate cannot be read.
 pub fn trust_from_pem(text: &[u8]) -> Result<TrustStore, TlsError> {
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
-    TrustStore::new(&certificates.map_err(TlsError::Pem)?)
+    TrustStore::new(&certificates_from_pem(text)?)
 }
 
 /// Does not print the key.
@@ -179,8 +183,11 @@ pub enum TlsError {
     #[error("a certificate cannot be read: {0}")]
     Trust(rustls::Error),
     /// A PEM text cannot be read.
-    #[error("the key or a certificate is not valid PEM: {0}")]
-    Pem(pem::Error),
+    #[error("the key or a certificate cannot be read as PEM: {}", describe_pem_error(.0))]
+    Pem(rustls::pki_types::pem::Error),
+    /// A PEM text is in UTF-16, as Windows PowerShell writes files.
+    #[error("the text is in UTF-16; save it as ASCII or UTF-8")]
+    Utf16,
     /// Certificates have to be verified, but none is trusted.
     #[error("there is no trusted certificate to verify others with")]
     NoTrust,
@@ -231,7 +238,14 @@ type MapPrincipal = dyn Fn(&str) -> Option<String> + Send + Sync;
 
 /// The TLS configuration of connections to other controllers; clones share it.
 #[derive(Clone)]
-pub struct ClientTls(ReloadableConfig<ClientConfig>);
+pub struct ClientTls(ReloadableConfig<OutboundTls>);
+
+#[derive(Clone)]
+struct OutboundTls {
+    config: Arc<ClientConfig>,
+    /// rustls does not reveal the verifier of a configuration.
+    verifier: Arc<ServerVerifier>,
+}
 
 impl fmt::Debug for ServerTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -346,7 +360,7 @@ impl ClientTls {
             .with_protocol_versions(&versions)
             .map_err(TlsError::Identity)?
             .dangerous()
-            .with_custom_certificate_verifier(verifier);
+            .with_custom_certificate_verifier(verifier.clone());
 
         let mut config = match key {
             Some(key) => builder
@@ -356,17 +370,24 @@ impl ClientTls {
         };
 
         config.resumption = Resumption::disabled();
-        Ok(ClientTls(ReloadableConfig::new(config, describe_stores(key, trust))))
+        let outbound = OutboundTls { config: Arc::new(config), verifier };
+        Ok(ClientTls(ReloadableConfig::new(outbound, describe_stores(key, trust))))
     }
 
     pub(crate) fn certificates(&self) -> Vec<LoadedCertificate> {
         self.0.certificates()
     }
 
-    /// Replaces the configuration. Open connections are not affected.
+    /// Replaces the configuration, also for the clients that exist already. Open connections are
+    /// not affected.
     pub fn reload(&self, new: &ClientTls) {
         self.0.replace_config(&new.0);
     }
+}
+
+/// Whether a clone of one of these configurations exists.
+pub fn is_shared(server: Option<&ServerTls>, client: Option<&ClientTls>) -> bool {
+    server.is_some_and(|tls| tls.0.is_shared()) || client.is_some_and(|tls| tls.0.is_shared())
 }
 
 /// The certificates in the stores of a configuration.

@@ -5,17 +5,22 @@
 
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use x509_cert::Version;
 use x509_cert::der::oid::ObjectIdentifier;
-use x509_cert::der::oid::db::rfc5280::{ID_KP_CLIENT_AUTH, ID_KP_SERVER_AUTH};
+use x509_cert::der::oid::db::rfc5280::{
+    ANY_EXTENDED_KEY_USAGE, ID_CE_CERTIFICATE_POLICIES, ID_KP_CLIENT_AUTH, ID_KP_SERVER_AUTH,
+};
 use x509_cert::der::oid::db::rfc5912::ID_EC_PUBLIC_KEY;
 use x509_cert::der::{AnyRef, Decode, Encode, Tag, TagNumber, Tagged};
 use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, SubjectAltName};
-use x509_cert::{Certificate, TbsCertificate, Version};
 
+use super::subject::{CertificateFields, parse_fields};
 use super::{ClientAuth, KeyStore, TlsError, certificate_subject};
 
 const VERSION_1: &str = "has X.509 version 1, but only version 3 is supported; sign it again with an extension such as \
     subjectAltName, for example with `openssl x509 -req -extfile FILE`";
+pub(super) const CRITICAL_EXTENSION: &str = "has a critical extension that is not supported, such as certificatePolicies; \
+    issue it again without marking that extension, for example with `openssl req -addext certificatePolicies=OID`";
 const UNSUPPORTED_KEY: &str = "has a private key that is not its own or has an unsupported type, such as P-521 or DSA; \
     issue it for an RSA key of 2048, 3072 or 4096 bits, or for a P-256, P-384 or Ed25519 key";
 const NO_SERVER_USAGE: &str = "lacks the extended key usage serverAuth, so clients reject it; issue it with \
@@ -35,6 +40,10 @@ pub(super) fn usable_key(store: &KeyStore) -> Result<PrivateKeyDer<'static>, Tls
     if leaf.version() == Version::V1 {
         return Err(unusable(&store.chain, VERSION_1));
     }
+    let mut extensions = leaf.extensions().into_iter().flatten();
+    if extensions.any(|field| field.critical && field.extn_id == ID_CE_CERTIFICATE_POLICIES) {
+        return Err(unusable(&store.chain, CRITICAL_EXTENSION));
+    }
     if any_supported_type(&store.key).is_ok() {
         return Ok(store.key.clone_key());
     }
@@ -48,7 +57,7 @@ pub(super) fn usable_key(store: &KeyStore) -> Result<PrivateKeyDer<'static>, Tls
 /// belong together.
 fn add_public_key(
     key: &PrivateKeyDer<'_>,
-    leaf: &TbsCertificate,
+    leaf: &CertificateFields,
 ) -> Option<PrivateKeyDer<'static>> {
     const PUBLIC_KEY: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(1) };
 
@@ -102,12 +111,15 @@ pub(super) fn find_defect(
 }
 
 /// A certificate without the extension allows every usage.
-fn lacks_usage(leaf: &TbsCertificate, usage: ObjectIdentifier) -> bool {
-    matches!(leaf.get_extension::<ExtendedKeyUsage>(), Ok(Some((_, usages))) if !usages.0.contains(&usage))
+fn lacks_usage(leaf: &CertificateFields, usage: ObjectIdentifier) -> bool {
+    let Ok(Some((_, ExtendedKeyUsage(usages)))) = leaf.get_extension() else {
+        return false;
+    };
+    !usages.contains(&usage) && !usages.contains(&ANY_EXTENDED_KEY_USAGE)
 }
 
-fn parse_leaf(chain: &[CertificateDer<'_>]) -> Option<TbsCertificate> {
-    Some(Certificate::from_der(chain.first()?).ok()?.tbs_certificate().clone())
+fn parse_leaf(chain: &[CertificateDer<'_>]) -> Option<CertificateFields> {
+    parse_fields(chain.first()?)
 }
 
 fn unusable(chain: &[CertificateDer<'_>], problem: &'static str) -> TlsError {

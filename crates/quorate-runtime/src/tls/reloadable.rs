@@ -30,6 +30,10 @@ impl<T> ReloadableConfig<T> {
         self.current.read().1.clone()
     }
 
+    pub(super) fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.current) > 1
+    }
+
     pub(super) fn replace_config(&self, new: &ReloadableConfig<T>) {
         let new = new.current.read().clone();
         *self.current.write() = new;

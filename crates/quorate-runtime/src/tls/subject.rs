@@ -11,6 +11,7 @@ use quorate_node::certificates::{CertificateStore, LoadedCertificate};
 use quorate_types::WallTime;
 use rustls::pki_types::CertificateDer;
 use x509_cert::attr::AttributeTypeAndValue;
+use x509_cert::certificate::{CertificateInner, Raw, TbsCertificateInner};
 use x509_cert::der::asn1::BmpString;
 use x509_cert::der::{Decode, Encode, Tag, Tagged};
 use x509_cert::ext::pkix::SubjectAltName;
@@ -30,11 +31,16 @@ const ATTRIBUTE_KEYWORDS: [(&str, &str); 9] = [
     ("0.9.2342.19200300.100.1.1", "UID"),
 ];
 
+/// The signed part of a certificate. As in rustls and Java, its serial number may have any length.
+pub(super) type CertificateFields = TbsCertificateInner<Raw>;
+
+pub(super) fn parse_fields(certificate: &CertificateDer<'_>) -> Option<CertificateFields> {
+    Some(CertificateInner::<Raw>::from_der(certificate).ok()?.tbs_certificate().clone())
+}
+
 /// The subject of a certificate; `None` if it is empty or cannot be read.
 pub fn certificate_subject(certificate: &CertificateDer<'_>) -> Option<String> {
-    let certificate = x509_cert::Certificate::from_der(certificate).ok()?;
-    let mut parts: Vec<String> = certificate
-        .tbs_certificate()
+    let mut parts: Vec<String> = parse_fields(certificate)?
         .subject()
         .iter_rdn()
         .map(|part| {
@@ -52,7 +58,7 @@ pub(super) fn describe_certificate(
     store: CertificateStore,
     is_leaf: bool,
 ) -> Option<LoadedCertificate> {
-    let fields = x509_cert::Certificate::from_der(certificate).ok()?.tbs_certificate().clone();
+    let fields = parse_fields(certificate)?;
     let wall_time = |time: Time| {
         WallTime(i64::try_from(time.to_unix_duration().as_millis()).unwrap_or(i64::MAX))
     };
@@ -128,24 +134,21 @@ fn attribute_text(pair: &AttributeTypeAndValue) -> Option<String> {
 }
 
 fn escape_attribute(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    let inner = text.trim_matches(' ');
-    let leading = text.len() - text.trim_start_matches(' ').len();
-    let trailing = text.len() - text.trim_end_matches(' ').len();
+    // Java escapes these two only at the ends of a value.
+    const PADDING: [char; 2] = [' ', '\r'];
+    let inner =
+        text.len() - text.trim_start_matches(PADDING).len()..text.trim_end_matches(PADDING).len();
 
-    escaped.push_str(&"\\ ".repeat(leading));
-    for letter in inner.chars() {
-        match letter {
-            ',' | '=' | '+' | '<' | '>' | '#' | ';' | '"' | '\\' => {
-                escaped.push('\\');
-                escaped.push(letter);
-            }
-            '\0' => escaped.push_str("\\00"),
-            letter => escaped.push(letter),
+    let mut escaped = String::with_capacity(text.len());
+    for (index, letter) in text.char_indices() {
+        if letter == '\0' {
+            escaped.push_str("\\00");
+            continue;
         }
-    }
-    if !inner.is_empty() {
-        escaped.push_str(&"\\ ".repeat(trailing));
+        if !inner.contains(&index) || ",=+<>#;\"\\".contains(letter) {
+            escaped.push('\\');
+        }
+        escaped.push(letter);
     }
     escaped
 }

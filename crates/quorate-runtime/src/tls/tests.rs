@@ -7,7 +7,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::time_provider::TimeProvider;
 use x509_cert::der::Decode;
 
-use super::trial_handshake::handshake_in_memory;
+use super::trial_handshake::{describe_handshake_error, handshake_in_memory};
 use super::*;
 
 const CA: &[u8] = include_bytes!("../../tests/data/tls/ca.pem");
@@ -20,6 +20,15 @@ const OTHER_HOST: &[u8] = include_bytes!("../../tests/data/tls/elsewhere.pem");
 const WITHOUT_SUBJECT: &[u8] = include_bytes!("../../tests/data/tls/nameless.pem");
 const PINNED: &[u8] = include_bytes!("../../tests/data/tls/pinned.pem");
 const FORGED: &[u8] = include_bytes!("../../tests/data/tls/forged.pem");
+const LONG_CA: &[u8] = include_bytes!("../../tests/data/tls/long-serial-ca.pem");
+const LONG: &[u8] = include_bytes!("../../tests/data/tls/long-serial.pem");
+const LONG_PINNED: &[u8] = include_bytes!("../../tests/data/tls/long-serial-pinned.pem");
+const LONG_FORGED: &[u8] = include_bytes!("../../tests/data/tls/long-serial-forged.pem");
+const ANY_USAGE: &[u8] = include_bytes!("../../tests/data/tls/any-usage.pem");
+const POLICIES: &[u8] = include_bytes!("../../tests/data/tls/critical-policies.pem");
+const CARRIAGE_RETURN: &[u8] = include_bytes!("../../tests/data/tls/carriage-return.pem");
+const NEW_CA: &[u8] = include_bytes!("../../tests/data/tls/new-ca.pem");
+const OF_NEW_CA: &[u8] = include_bytes!("../../tests/data/tls/new-authority.pem");
 
 fn read_key_store(pem: &[u8]) -> KeyStore {
     KeyStore::from_pem(pem).unwrap()
@@ -42,7 +51,8 @@ fn client_tls(pem: Option<&[u8]>, ca: &[u8], names: bool) -> ClientTls {
 /// Performs a handshake. Returns the subject of the client's certificate.
 fn handshake(server: &ServerTls, client: &ClientTls) -> Result<Option<String>, String> {
     let name = ServerName::try_from("localhost").unwrap();
-    handshake_in_memory(&server.0.current(), client, name).map_err(|error| error.to_string())
+    handshake_in_memory(&server.0.current(), client.client_config(), name)
+        .map_err(|error| error.to_string())
 }
 
 #[test]
@@ -93,6 +103,11 @@ fn a_trusted_certificate_that_is_no_authority_cannot_sign_others() {
         (&both, PINNED, true),
         (&both, FORGED, false),
         (&both, SERVER, true),
+        (LONG_PINNED, LONG_PINNED, true),
+        (LONG_PINNED, LONG_FORGED, false),
+        (LONG_CA, LONG, true),
+        (LONG_CA, ANY_USAGE, true),
+        (CA, ANY_USAGE, false),
     ] {
         let as_server =
             handshake(&server_tls(peer, ClientAuth::None), &client_tls(None, trusted, true));
@@ -110,6 +125,76 @@ fn a_trusted_certificate_that_is_no_authority_cannot_sign_others() {
             assert_eq!(anonymous.is_ok(), auth == ClientAuth::Requested);
         }
     }
+}
+
+#[test]
+fn a_malformed_trusted_certificate_signs_nothing() {
+    // rustls does not read the validity of a trusted certificate.
+    let mut pinned = read_key_store(PINNED).chain.remove(0).to_vec();
+    let time = pinned.windows(2).position(|header| header == [0x17, 13]).unwrap();
+    pinned[time + 4] = b'x';
+
+    let trust = TrustStore::new(&[pinned.into()]).unwrap();
+    let options = TlsOptions::default();
+    let server =
+        ServerTls::new(&read_key_store(SERVER), Some(&trust), ClientAuth::Required, &options);
+    let error = handshake(&server.unwrap(), &client_tls(Some(FORGED), CA, true)).unwrap_err();
+    assert!(error.contains("UnknownIssuer"), "{error}");
+}
+
+#[test]
+fn a_certificate_for_any_usage_must_still_name_the_host() {
+    let server = server_tls(ANY_USAGE, ClientAuth::None);
+    let error = server.try_handshake(&client_tls(None, LONG_CA, true), "elsewhere").unwrap_err();
+    assert!(matches!(error, TlsError::HostName(_)), "{error}");
+}
+
+/// The expected values are those of Java 17.
+#[test]
+fn unusual_certificates_have_javas_principals() {
+    for (pem, subject) in [(LONG, "CN=long"), (CARRIAGE_RETURN, "CN=\\\ra\rb\\ \\\r")] {
+        assert_eq!(certificate_subject(&read_key_store(pem).chain[0]).unwrap(), subject);
+    }
+}
+
+#[test]
+fn critical_policies_are_named_on_both_sides() {
+    let (key, trust) = (read_key_store(POLICIES), read_root_store(LONG_CA));
+    let own = ClientTls::new(Some(&key), Some(&trust), true, &TlsOptions::default()).unwrap_err();
+
+    let (provider, _) = TlsOptions::default().select_protocols_and_ciphers().unwrap();
+    let verifier = verify::client_verifier(Some(&trust), &provider, ClientAuth::Required).unwrap();
+    let error = verifier.verify_client_cert(&key.chain[0], &[], UnixTime::now()).unwrap_err();
+    let of_peer = describe_handshake_error(&std::io::Error::other(error));
+
+    for message in [own.to_string(), of_peer] {
+        assert!(message.contains("such as certificatePolicies"), "{message}");
+    }
+}
+
+#[test]
+fn a_byte_order_mark_costs_no_certificate_and_utf_16_is_named() {
+    let marked = ["\u{feff}".as_bytes(), CA, "\u{feff}".as_bytes(), OTHER_CA].concat();
+    assert_eq!(read_root_store(&marked), read_root_store(&[CA, OTHER_CA].concat()));
+
+    let utf16 = OTHER_CA.iter().flat_map(|byte| [*byte, 0]);
+    let mixed: Vec<u8> = CA.iter().copied().chain(utf16).collect();
+    assert!(matches!(trust_from_pem(&mixed), Err(TlsError::Utf16)));
+}
+
+#[test]
+fn an_existing_client_uses_the_reloaded_stores() {
+    let client = client_tls(Some(SERVER), CA, true);
+    let config = client.client_config();
+
+    let (key, trust) = (read_key_store(OF_NEW_CA), read_root_store(NEW_CA));
+    let server = ServerTls::new(&key, Some(&trust), ClientAuth::Required, &TlsOptions::default());
+    let server = server.unwrap().0.current();
+    let connect = || handshake_in_memory(&server, config.clone(), "localhost".try_into().unwrap());
+    assert!(connect().is_err());
+
+    client.reload(&client_tls(Some(OF_NEW_CA), NEW_CA, true));
+    assert_eq!(connect().unwrap().unwrap(), "CN=localhost,O=quorate");
 }
 
 /// A clock that always returns the same time.
@@ -140,7 +225,7 @@ fn an_expired_client_certificate_is_rejected_in_a_resumed_session() {
         let [before, after] = around_expiry(ALICE);
         let mut client = (*client_tls(Some(ALICE), CA, true).0.current()).clone();
         // Other clients resume sessions.
-        client.resumption = Resumption::in_memory_sessions(8);
+        Arc::make_mut(&mut client.config).resumption = Resumption::in_memory_sessions(8);
         let client = ClientTls(ReloadableConfig::new(client, Vec::new()));
         let server_at = |time| {
             let mut listener = (*server.0.current()).clone();
@@ -159,7 +244,7 @@ fn an_expired_server_certificate_is_rejected_in_a_resumed_session() {
     let client = client_tls(None, CA, true);
     let client_at = |time| {
         let mut config = (*client.0.current()).clone();
-        config.time_provider = time;
+        Arc::make_mut(&mut config.config).time_provider = time;
         ClientTls(ReloadableConfig::new(config, Vec::new()))
     };
     let [before, after] = around_expiry(SERVER);

@@ -3,10 +3,14 @@
 //! Open connections survive a reload. Without a trial, a certificate that peers reject would
 //! therefore be noticed only at the next restart or election.
 
-use rustls::pki_types::ServerName;
-use rustls::{CertificateError, ClientConnection, Connection, Error, ServerConnection};
+use std::sync::Arc;
 
-use super::own_certificate::find_defect;
+use rustls::pki_types::ServerName;
+use rustls::{
+    CertificateError, ClientConfig, ClientConnection, Connection, Error, ServerConnection,
+};
+
+use super::own_certificate::{CRITICAL_EXTENSION, find_defect};
 use super::{ClientTls, ListenerTls, ServerTls, TlsError, certificate_subject};
 
 /// A handshake needs at most three round trips.
@@ -26,7 +30,7 @@ impl ServerTls {
         let host_error = || TlsError::HostName(host.to_owned());
         let name = ServerName::try_from(host.to_owned()).map_err(|_| host_error())?;
 
-        match handshake_in_memory(&listener, client, name) {
+        match handshake_in_memory(&listener, client.client_config(), name) {
             Ok(None) => Ok(()),
             Ok(Some(subject)) => match listener.principal_name(&subject) {
                 Ok(_) => Ok(()),
@@ -50,10 +54,10 @@ impl ServerTls {
 /// Returns the subject of the client's certificate.
 pub(super) fn handshake_in_memory(
     listener: &ListenerTls,
-    client: &ClientTls,
+    client: Arc<ClientConfig>,
     name: ServerName<'static>,
 ) -> Result<Option<String>, Error> {
-    let mut client = Connection::from(ClientConnection::new(client.0.current(), name)?);
+    let mut client = Connection::from(ClientConnection::new(client, name)?);
     let mut server = Connection::from(ServerConnection::new(listener.config.clone())?);
     for _ in 0..MAX_ROUND_TRIPS {
         transfer_records(&mut client, &mut server)?;
@@ -77,6 +81,17 @@ fn transfer_records(from: &mut Connection, to: &mut Connection) -> Result<(), Er
         to.process_new_packets()?;
     }
     Ok(())
+}
+
+/// Describes the failure of a handshake with a peer.
+pub(super) fn describe_handshake_error(error: &std::io::Error) -> String {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    if let Some(Error::InvalidCertificate(CertificateError::Other(other))) = cause
+        && other.0.downcast_ref() == Some(&webpki::Error::UnsupportedCriticalExtension)
+    {
+        return format!("a certificate of the peer {CRITICAL_EXTENSION}");
+    }
+    error.to_string()
 }
 
 /// The same cause always has the same text, so that a reload can tell whether a failure is new.

@@ -7,44 +7,59 @@
 
 use std::sync::Arc;
 
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, Error, RootCertStore};
-use x509_cert::der::Decode;
+use x509_cert::Version;
 use x509_cert::ext::pkix::BasicConstraints;
-use x509_cert::{Certificate, TbsCertificate, Version};
 
+use super::subject::{CertificateFields, parse_fields};
 use super::{ServerTls, TlsError, TrustStore, certificate_subject};
 
-/// Two of rustls's verifiers, which differ only in the certificates that they trust.
+/// One of rustls's verifiers, and the certificates that it trusts.
+#[derive(Debug)]
+pub(super) struct Verifier<V: ?Sized> {
+    pub(super) rustls: Arc<V>,
+    pub(super) roots: Arc<RootCertStore>,
+}
+
+/// Two verifiers, which differ only in the certificates that they trust.
 #[derive(Debug)]
 pub(super) struct Verifiers<V: ?Sized> {
     /// Trusts the whole store.
-    pub(super) all: Arc<V>,
+    pub(super) all: Verifier<V>,
     /// `None` if the store has no authority.
-    authorities: Option<Arc<V>>,
-    leaves: Vec<TbsCertificate>,
+    authorities: Option<Verifier<V>>,
+    leaves: Vec<CertificateFields>,
+    pub(super) provider: Arc<CryptoProvider>,
 }
 
 impl<V: ?Sized> Verifiers<V> {
     /// `build` returns `None` if it gets no certificate.
     pub(super) fn new(
         trust: Option<&TrustStore>,
+        provider: &Arc<CryptoProvider>,
         build: impl Fn(Arc<RootCertStore>) -> Option<Arc<V>>,
     ) -> Result<Verifiers<V>, TlsError> {
         let trust = trust.ok_or(TlsError::NoTrust)?;
+        let verifier = |roots: &RootCertStore| {
+            let roots = Arc::new(roots.clone());
+            Some(Verifier { rustls: build(roots.clone())?, roots })
+        };
         Ok(Verifiers {
-            all: build(Arc::new(trust.roots.clone())).ok_or(TlsError::NoTrust)?,
-            authorities: build(Arc::new(trust.authorities.clone())),
+            all: verifier(&trust.roots).ok_or(TlsError::NoTrust)?,
+            authorities: verifier(&trust.authorities),
             leaves: trust.leaves.iter().filter_map(parse_fields).collect(),
+            provider: provider.clone(),
         })
     }
 
     /// The verifier for the certificate of a peer.
-    pub(super) fn select(&self, peer: &CertificateDer<'_>) -> Result<&V, Error> {
-        if self.leaves.is_empty() || self.is_trusted_leaf(peer) {
+    pub(super) fn select(&self, peer: &CertificateDer<'_>) -> Result<&Verifier<V>, Error> {
+        if !self.leaves.is_empty() && self.is_trusted_leaf(peer) {
             return Ok(&self.all);
         }
-        self.authorities.as_deref().ok_or(CertificateError::UnknownIssuer.into())
+        self.authorities.as_ref().ok_or(CertificateError::UnknownIssuer.into())
     }
 
     /// As in Java, a renewal with the same subject and key counts too.
@@ -78,32 +93,28 @@ impl ServerTls {
 pub(super) fn find_leaf_without_issuer(trusted: &[CertificateDer<'_>]) -> Option<String> {
     let subjects: Vec<_> =
         trusted.iter().filter_map(parse_fields).map(|fields| fields.subject().clone()).collect();
-    let mut leaves = trusted.iter().filter(|certificate| is_leaf(certificate));
-    let leaf = leaves.find(|leaf| {
+    let leaf = trusted.iter().find(|leaf| {
         parse_fields(leaf).is_some_and(|fields| !subjects.contains(fields.issuer()))
+            && !is_authority(leaf)
     })?;
     Some(certificate_subject(leaf).unwrap_or_default())
 }
 
-fn parse_fields(certificate: &CertificateDer<'_>) -> Option<TbsCertificate> {
-    Some(Certificate::from_der(certificate).ok()?.tbs_certificate().clone())
-}
-
 /// Whether a certificate names its own subject as its issuer. The signature is not verified.
 pub fn is_self_issued(certificate: &CertificateDer<'_>) -> bool {
-    Certificate::from_der(certificate)
-        .is_ok_and(|parsed| parsed.tbs_certificate().issuer() == parsed.tbs_certificate().subject())
+    parse_fields(certificate).is_some_and(|fields| fields.issuer() == fields.subject())
 }
 
-/// Before version 3, an authority could not be marked, so a self-issued certificate counts as an
-/// authority.
-pub(super) fn is_leaf(certificate: &CertificateDer<'_>) -> bool {
+/// Whether a trusted certificate may sign others. Before version 3, an authority could not be
+/// marked, so a self-issued certificate counts as an authority.
+pub(super) fn is_authority(certificate: &CertificateDer<'_>) -> bool {
+    // rustls reads only the name and the key, so it trusts certificates that are malformed here.
     let Some(fields) = parse_fields(certificate) else {
         return false;
     };
     if fields.version() != Version::V3 {
-        return fields.issuer() != fields.subject();
+        return fields.issuer() == fields.subject();
     }
     let extension = fields.get_extension::<BasicConstraints>();
-    !matches!(extension, Ok(Some((_, constraints))) if constraints.ca)
+    matches!(extension, Ok(Some((_, constraints))) if constraints.ca)
 }

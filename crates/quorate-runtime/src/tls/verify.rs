@@ -3,14 +3,16 @@
 
 use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use x509_cert::der::oid::db::rfc5280::{ID_KP_CLIENT_AUTH, ID_KP_SERVER_AUTH};
 
+use super::any_usage::PeerChain;
 use super::trust_anchors::Verifiers;
 use super::{ClientAuth, TlsError, TrustStore};
 
@@ -19,8 +21,8 @@ pub(super) fn server_verifier(
     trust: Option<&TrustStore>,
     provider: &Arc<CryptoProvider>,
     verify_host_name: bool,
-) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
-    let verifiers = Verifiers::new(trust, |roots| {
+) -> Result<Arc<ServerVerifier>, TlsError> {
+    let verifiers = Verifiers::new(trust, provider, |roots| {
         WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build().ok()
     })?;
     Ok(Arc::new(ServerVerifier { verifiers, verify_host_name }))
@@ -35,14 +37,14 @@ pub(super) fn client_verifier(
         return Ok(WebPkiClientVerifier::no_client_auth());
     }
 
-    let verifiers = Verifiers::new(trust, |roots| {
+    let verifiers = Verifiers::new(trust, provider, |roots| {
         WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build().ok()
     })?;
     Ok(Arc::new(ClientVerifier { verifiers, client_auth }))
 }
 
 #[derive(Debug)]
-struct ServerVerifier {
+pub(super) struct ServerVerifier {
     verifiers: Verifiers<WebPkiServerVerifier>,
     /// An empty `ssl.endpoint.identification.algorithm` turns it off.
     verify_host_name: bool,
@@ -58,8 +60,19 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let verifier = self.verifiers.select(end_entity)?;
-        let verified =
-            verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+        let (roots, provider) = (&verifier.roots, &self.verifiers.provider);
+        let chain = PeerChain { end_entity, intermediates, roots, provider, now };
+
+        let verified = verifier
+            .rustls
+            .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+            .or_else(|error| {
+                if !chain.allows_any_usage(&error, ID_KP_SERVER_AUTH) {
+                    return Err(error);
+                }
+                verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
+                Ok(ServerCertVerified::assertion())
+            });
         match verified {
             // The name is verified last, so the rest is valid.
             Err(Error::InvalidCertificate(
@@ -75,7 +88,7 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifiers.all.verify_tls12_signature(message, cert, signature)
+        self.verifiers.all.rustls.verify_tls12_signature(message, cert, signature)
     }
 
     fn verify_tls13_signature(
@@ -84,11 +97,11 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifiers.all.verify_tls13_signature(message, cert, signature)
+        self.verifiers.all.rustls.verify_tls13_signature(message, cert, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifiers.all.supported_verify_schemes()
+        self.verifiers.all.rustls.supported_verify_schemes()
     }
 }
 
@@ -105,7 +118,16 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verifiers.select(end_entity)?.verify_client_cert(end_entity, intermediates, now)
+        let verifier = self.verifiers.select(end_entity)?;
+        let (roots, provider) = (&verifier.roots, &self.verifiers.provider);
+        let chain = PeerChain { end_entity, intermediates, roots, provider, now };
+
+        match verifier.rustls.verify_client_cert(end_entity, intermediates, now) {
+            Err(error) if chain.allows_any_usage(&error, ID_KP_CLIENT_AUTH) => {
+                Ok(ClientCertVerified::assertion())
+            }
+            other => other,
+        }
     }
 
     fn client_auth_mandatory(&self) -> bool {
@@ -113,7 +135,7 @@ impl ClientCertVerifier for ClientVerifier {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.verifiers.all.root_hint_subjects()
+        self.verifiers.all.rustls.root_hint_subjects()
     }
 
     fn verify_tls12_signature(
@@ -122,7 +144,7 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifiers.all.verify_tls12_signature(message, cert, signature)
+        self.verifiers.all.rustls.verify_tls12_signature(message, cert, signature)
     }
 
     fn verify_tls13_signature(
@@ -131,10 +153,10 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifiers.all.verify_tls13_signature(message, cert, signature)
+        self.verifiers.all.rustls.verify_tls13_signature(message, cert, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifiers.all.supported_verify_schemes()
+        self.verifiers.all.rustls.supported_verify_schemes()
     }
 }

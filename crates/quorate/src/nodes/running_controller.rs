@@ -40,7 +40,7 @@ pub struct RunningController {
     /// It ends after the event loop, when all events are logged.
     pub(super) event_writer: Option<JoinHandle<()>>,
     #[cfg(feature = "tls")]
-    pub(crate) stores: Option<super::controller::certificates::WatchedStores>,
+    pub(crate) stores: Option<crate::certificates::WatchedStores>,
     #[cfg(feature = "http")]
     pub(super) http: Option<quorate_runtime::http::HttpServer>,
 }

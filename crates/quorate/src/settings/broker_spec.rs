@@ -10,6 +10,7 @@ use super::controller_spec::{
 use super::listeners::read_listeners;
 use super::security::{listener_security, read_client_security};
 use super::sockets::open_listeners;
+use super::tls_settings::{watch_client_tls, watch_server_tls};
 use super::{
     ControllerSettings, NodeSettings, ProcessRoles, Settings, SettingsError, read_cluster_id, sasl,
 };
@@ -84,19 +85,24 @@ fn add_listeners(
 ) -> Result<(), SettingsError> {
     let mut listeners = read_listeners(settings, roles)?;
     let (name, protocol) = listeners.to_controllers;
-    spec.client_security =
-        read_client_security(settings, &name, protocol, sasl::CONTROLLER_MECHANISM)?;
+    spec.client_security = read_client_security(
+        settings,
+        &name,
+        protocol,
+        sasl::CONTROLLER_MECHANISM,
+        watch_client_tls,
+    )?;
     spec.controller_listener = name;
     if let Some(first) = listeners.of_broker.first() {
         let name = &first.endpoint.name;
         let mechanism = sasl::INTER_BROKER_MECHANISM;
         spec.inter_broker_security =
-            read_client_security(settings, name, first.protocol, mechanism)?;
+            read_client_security(settings, name, first.protocol, mechanism, watch_client_tls)?;
     }
 
     let sockets = open_listeners(&mut listeners.of_broker, settings)?;
     for (listener, socket) in listeners.of_broker.into_iter().zip(sockets) {
-        let security = listener_security(settings, &listener)?;
+        let security = listener_security(settings, &listener, watch_server_tls)?;
         let listener = ListenerSpec { endpoint: listener.endpoint, security };
         spec.listeners.push(BrokerListener { spec: listener, socket: Some(socket) });
     }

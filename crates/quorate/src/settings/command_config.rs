@@ -11,7 +11,7 @@ use super::{Settings, SettingsError, sasl, tls_settings};
 const SECURITY_PROTOCOL: &str = "security.protocol";
 
 /// Reads how a client's connections are encrypted and authenticated, for any
-/// `with_client_security`.
+/// `with_client_security`. The key and trust stores are reloaded when they change.
 ///
 /// # Errors
 /// Invalid settings, with file and line.
@@ -20,6 +20,12 @@ pub fn load_client_security(file: &Path) -> Result<ClientSecurity, SettingsError
 }
 
 fn client_security(settings: &Settings) -> Result<ClientSecurity, SettingsError> {
+    // Java reads the mark as a part of the first key, which may be the one that asks for TLS.
+    if let Some(key) = settings.entries.keys().find(|key| has_byte_order_mark(key)) {
+        let problem = "the line begins with a byte order mark; save the file without it, as ASCII";
+        return Err(SettingsError::new(format!("{}: {problem}", settings.setting_location(key))));
+    }
+
     let named = settings.text_value(SECURITY_PROTOCOL).unwrap_or("PLAINTEXT");
     let protocol = SecurityProtocol::from_name(named).ok_or_else(|| {
         settings.setting_error(
@@ -30,12 +36,18 @@ fn client_security(settings: &Settings) -> Result<ClientSecurity, SettingsError>
 
     let mut security = ClientSecurity::default();
     if protocol.has_tls() {
-        security = security.with_tls(tls_settings::read_client_tls(settings)?);
+        security = security.with_tls(tls_settings::watch_client_tls(settings)?);
     }
     if protocol.has_sasl() {
         security = security.with_credentials(sasl::read_tool_credentials(settings)?);
     }
     Ok(security)
+}
+
+/// A mark before a comment or an empty line hides no key.
+fn has_byte_order_mark(key: &str) -> bool {
+    let rest = key.strip_prefix("\u{ef}\u{bb}\u{bf}");
+    rest.is_some_and(|rest| !rest.is_empty() && !rest.starts_with(['#', '!']))
 }
 
 #[cfg(test)]
@@ -58,6 +70,18 @@ mod tests {
     fn without_a_security_protocol_connections_are_plaintext() {
         let outgoing = read("client.id=me\nssl.truststore.location=/nowhere\n").unwrap();
         assert!(outgoing.tls.is_none() && outgoing.credentials.is_none());
+    }
+
+    #[test]
+    fn an_encoding_that_hides_the_protocol_is_named() {
+        let read = |bytes: &[u8]| client_security(&Settings::parse(Path::new("c"), bytes, &[])?);
+        let text = "\u{feff}sasl.jaas.config=my-secret\nsecurity.protocol=SSL\n";
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for (bytes, cause) in [(text.as_bytes(), "byte order mark"), (&utf16, "UTF-16")] {
+            let problem = read(bytes).unwrap_err().to_string();
+            assert!(problem.contains(cause) && !problem.contains("my-secret"), "{problem}");
+        }
+        read("\u{feff}# a comment\n".as_bytes()).unwrap();
     }
 
     #[test]

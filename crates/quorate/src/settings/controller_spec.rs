@@ -14,7 +14,7 @@ use super::quotas::read_quotas;
 use super::sockets::open_listeners;
 use super::{ControllerSettings, ProcessRoles, Settings, SettingsError};
 #[cfg(feature = "key-stores")]
-use crate::nodes::controller::certificates::StoreWatcher;
+use crate::certificates::StoreWatcher;
 use crate::nodes::controller::dynamic_quotas::DYNAMIC_LIMITS_ENABLE;
 use crate::{ControllerSpec, ListenerSpec, StartMode};
 

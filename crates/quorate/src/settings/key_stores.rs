@@ -1,14 +1,15 @@
 //! Reads keys and certificates from PEM texts, PKCS#12 files and JKS files, which `ssl.keystore.*`
 //! and `ssl.truststore.*` name.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use p12_keystore::error::Error as Pkcs12Error;
 use p12_keystore::{Certificate, KeyStore as Pkcs12, KeyStoreEntry, Pkcs12ImportPolicy};
-use quorate_runtime::tls::{KeyStore, TrustStore, is_self_issued};
-use regex::Regex;
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use pkcs8::der::ErrorKind;
+use quorate_runtime::tls::{
+    KeyStore, TlsError, TrustStore, certificates_from_pem, is_self_issued, private_key_from_pem,
+};
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, pem};
 
+use super::encrypted_keys::decrypt_pem_key;
 use super::{SettingsError, jks_file};
 
 /// The format of a store.
@@ -88,26 +89,12 @@ pub fn parse_pem_key_store(
     key: &str,
     password: Option<&str>,
 ) -> Result<KeyStore, SettingsError> {
-    let invalid =
-        |error: String| SettingsError::new(format!("the private key cannot be read: {error}"));
-
-    let encrypted = compile_pattern("-----BEGIN ENCRYPTED PRIVATE KEY-----([^-]*)").captures(key);
-    let key = if let Some(encrypted) = encrypted {
-        let password = password.ok_or_else(|| {
-            SettingsError::new("the private key is encrypted; set ssl.key.password")
-        })?;
-        let base64: String = encrypted[1].split_whitespace().collect();
-        let der = STANDARD.decode(base64).map_err(|error| invalid(error.to_string()))?;
-        let key = pkcs8::EncryptedPrivateKeyInfoRef::try_from(&*der)
-            .and_then(|encrypted| encrypted.decrypt(password))
-            .map_err(|error| invalid(error.to_string()))?;
-        PrivatePkcs8KeyDer::from(key.as_bytes().to_vec()).into()
-    } else {
-        let key = PrivateKeyDer::from_pem_slice(split_pem_lines(key).as_bytes());
-        key.map_err(|error| match error {
-            pem::Error::NoItemsFound => SettingsError::new(NO_KEY),
-            error => invalid(describe_pem_error(&error)),
-        })?
+    let key = match decrypt_pem_key(key, password)? {
+        Some(key) => key,
+        None => private_key_from_pem(key.as_bytes()).map_err(|error| match error {
+            TlsError::Pem(pem::Error::NoItemsFound) => SettingsError::new(NO_KEY),
+            error => SettingsError::new(error.to_string()),
+        })?,
     };
 
     let chain = parse_certificates(chain)?;
@@ -159,10 +146,6 @@ pub fn parse_trust_store(
 const NO_KEY: &str = "it contains no private key";
 const NO_CERTIFICATE: &str = "it contains no certificate";
 
-fn invalid_certificate(error: impl std::fmt::Display) -> SettingsError {
-    SettingsError::new(format!("a certificate cannot be read: {error}"))
-}
-
 fn open_pkcs12(bytes: &[u8], password: Option<&str>) -> Result<Pkcs12, SettingsError> {
     if bytes.starts_with(&[0xce; 4]) {
         return Err(SettingsError::new(
@@ -172,8 +155,12 @@ fn open_pkcs12(bytes: &[u8], password: Option<&str>) -> Result<Pkcs12, SettingsE
     }
 
     let password = password.unwrap_or_default();
-    Pkcs12::from_pkcs12(bytes, password, Pkcs12ImportPolicy::Strict).map_err(|error| {
-        SettingsError::new(format!("it is not a PKCS12 file, or the password is wrong: {error}"))
+    Pkcs12::from_pkcs12(bytes, password, Pkcs12ImportPolicy::Strict).map_err(|error| match error {
+        Pkcs12Error::DerError(error) if error.kind() == ErrorKind::IndefiniteLength => SettingsError::new(
+            "PKCS12 files with indefinite lengths (BER) are not supported; convert it with: keytool \
+             -importkeystore -srckeystore OLD -srcstoretype PKCS12 -destkeystore NEW.p12",
+        ),
+        error => SettingsError::new(format!("it is not a PKCS12 file, or the password is wrong: {error}")),
     })
 }
 
@@ -182,34 +169,12 @@ fn certificate_der(certificate: &Certificate) -> CertificateDer<'static> {
 }
 
 fn parse_certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, SettingsError> {
-    let text = split_pem_lines(text);
-    let certificates: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes())
-        .collect::<Result<_, _>>()
-        .map_err(|error| invalid_certificate(describe_pem_error(&error)))?;
+    let certificates = certificates_from_pem(text.as_bytes());
+    let certificates = certificates.map_err(|error| SettingsError::new(error.to_string()))?;
     if certificates.is_empty() {
         return Err(SettingsError::new(NO_CERTIFICATE));
     }
     Ok(certificates)
-}
-
-/// The parser's own messages quote the input, which may be a private key.
-fn describe_pem_error(error: &pem::Error) -> String {
-    match error {
-        pem::Error::IllegalSectionStart { .. } => "a BEGIN line is malformed".to_owned(),
-        pem::Error::MissingSectionEnd { .. } => "an END line is missing".to_owned(),
-        error => error.to_string(),
-    }
-}
-
-/// Gives BEGIN and END lines of their own: a properties file may have a whole certificate in one
-/// line.
-fn split_pem_lines(pem: &str) -> String {
-    let markers = compile_pattern("-----(BEGIN|END) [A-Z0-9 ]+-----");
-    markers.replace_all(pem, "\n$0\n").into_owned()
-}
-
-fn compile_pattern(regex: &str) -> Regex {
-    Regex::new(regex).expect("the pattern is valid")
 }
 
 #[cfg(test)]
@@ -232,6 +197,8 @@ mod tests {
     const SERVER_CHAIN: &str = data!("server.crt");
     const SERVER_SEC1: &str = data!("server.sec1");
     const ENCRYPTED: &[u8] = data!("server-encrypted.pem").as_bytes();
+    const TRIPLE_DES: &[u8] = data!("server-3des.pem").as_bytes();
+    const SERVER_BER: &[u8] = data!(binary "server-ber.p12");
     const SERVER_P12: &[u8] = data!(binary "server.p12");
     const TRUST_P12: &[u8] = data!(binary "trust.p12");
     const TRUST_JKS: &[u8] = data!(binary "trust.jks");
@@ -245,6 +212,7 @@ mod tests {
         let one_line = SERVER_CHAIN.replace('\n', " ");
         for (index, store) in [
             parse_key_store(KeyStoreKind::Pem, ENCRYPTED, None, Some("key-secret")),
+            parse_key_store(KeyStoreKind::Pem, TRIPLE_DES, None, Some("key-secret")),
             parse_key_store(KeyStoreKind::Pkcs12, SERVER_P12, Some("store-secret"), None),
             parse_pem_key_store(SERVER_CHAIN, SERVER_SEC1, None),
             parse_pem_key_store(&one_line, SERVER_SEC1, None),
@@ -325,6 +293,8 @@ mod tests {
                 None,
                 "cannot be read",
             ),
+            (Pem, TRIPLE_DES, Some("wrong"), "private key cannot be read"),
+            (Pkcs12, SERVER_BER, Some("store-secret"), "indefinite lengths"),
             (Pkcs12, SERVER_P12, Some("wrong"), "password is wrong"),
             (Pkcs12, SERVER, Some("store-secret"), "not a PKCS12 file"),
             (Pkcs12, b"", None, "not a PKCS12 file"),

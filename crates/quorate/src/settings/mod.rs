@@ -20,6 +20,8 @@ mod config_providers;
 mod controller;
 mod controller_keys;
 mod controller_spec;
+#[cfg(feature = "key-stores")]
+mod encrypted_keys;
 mod environment;
 mod jaas;
 mod jaas_file;
@@ -27,7 +29,7 @@ mod jaas_file;
 mod jks_file;
 #[cfg(feature = "key-stores")]
 mod key_stores;
-mod listeners;
+pub(crate) mod listeners;
 mod log_directories;
 mod node;
 #[cfg(feature = "key-stores")]
@@ -39,7 +41,7 @@ mod security;
 mod setting_key;
 mod sockets;
 #[cfg(feature = "key-stores")]
-mod tls_settings;
+pub(crate) mod tls_settings;
 #[cfg(not(feature = "key-stores"))]
 #[path = "no_tls.rs"]
 mod tls_settings;
@@ -78,7 +80,7 @@ pub struct SettingsError {
 }
 
 impl SettingsError {
-    fn new(message: impl std::fmt::Display) -> SettingsError {
+    pub(crate) fn new(message: impl std::fmt::Display) -> SettingsError {
         SettingsError::from_lines(&[message.to_string()])
     }
 
@@ -150,6 +152,11 @@ impl Settings {
         bytes: &[u8],
         overrides: &[String],
     ) -> Result<Settings, SettingsError> {
+        if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
+            let file = file.display();
+            return Err(SettingsError::new(format!("{file} is in UTF-16; save it as ASCII")));
+        }
+
         let mut settings = Settings::empty(Some(file.to_owned()));
         let assignments = properties::parse_properties(bytes)
             .map_err(|bad| SettingsError::new(format!("{}:{}: {bad}", file.display(), bad.line)))?;

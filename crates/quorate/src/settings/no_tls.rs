@@ -3,9 +3,11 @@
 
 use quorate_runtime::tls::{ClientTls, ServerTls};
 
+pub use self::{read_client_tls as watch_client_tls, read_server_tls as watch_server_tls};
+use super::listeners::ListenerSettings;
 use super::{ControllerSettings, SecuritySettings, Settings, SettingsError};
 
-pub fn read_server_tls(_: &Settings, _has_sasl: bool) -> Result<ServerTls, SettingsError> {
+pub fn read_server_tls(_: &Settings, _: &ListenerSettings) -> Result<ServerTls, SettingsError> {
     Err(missing_feature())
 }
 

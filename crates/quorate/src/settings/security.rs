@@ -3,6 +3,7 @@
 
 use quorate_config::node::file_key;
 use quorate_runtime::ClientSecurity;
+use quorate_runtime::tls::{ClientTls, ServerTls};
 use quorate_sasl::Mechanism;
 use quorate_types::SecurityProtocol;
 
@@ -37,12 +38,18 @@ impl SecuritySettings {
         let listeners: Vec<ListenerSecurity> = controller
             .listeners
             .iter()
-            .map(|listener| listener_security(settings, listener))
+            .map(|listener| listener_security(settings, listener, tls_settings::read_server_tls))
             .collect::<Result<_, SettingsError>>()?;
         let first = &controller.listeners[0];
         let name = &first.endpoint.name;
         let mechanism = sasl::CONTROLLER_MECHANISM;
-        let outgoing = read_client_security(settings, name, first.protocol, mechanism)?;
+        let outgoing = read_client_security(
+            settings,
+            name,
+            first.protocol,
+            mechanism,
+            tls_settings::read_client_tls,
+        )?;
 
         let mut warnings = Vec::new();
         let mechanism = outgoing.credentials().map(|credentials| credentials.mechanism);
@@ -70,11 +77,12 @@ pub(super) fn read_client_security(
     listener: &str,
     protocol: SecurityProtocol,
     mechanism_key: &str,
+    read_tls: fn(&Settings) -> Result<ClientTls, SettingsError>,
 ) -> Result<ClientSecurity, SettingsError> {
     let settings = &settings.for_listener(listener);
     let mut security = ClientSecurity::default();
     if protocol.has_tls() {
-        security = security.with_tls(tls_settings::read_client_tls(settings)?);
+        security = security.with_tls(read_tls(settings)?);
     }
     if protocol.has_sasl() {
         security = security.with_credentials(sasl::read_node_credentials(settings, mechanism_key)?);
@@ -85,6 +93,7 @@ pub(super) fn read_client_security(
 pub(super) fn listener_security(
     settings: &Settings,
     listener: &ListenerSettings,
+    read_tls: fn(&Settings, &ListenerSettings) -> Result<ServerTls, SettingsError>,
 ) -> Result<ListenerSecurity, SettingsError> {
     let settings = &settings.for_listener(&listener.endpoint.name);
 
@@ -99,7 +108,7 @@ pub(super) fn listener_security(
 
     let has_tls = listener.protocol.has_tls();
     let has_sasl = listener.protocol.has_sasl();
-    let tls = has_tls.then(|| tls_settings::read_server_tls(settings, has_sasl));
+    let tls = has_tls.then(|| read_tls(settings, listener));
     let sasl = has_sasl.then(|| sasl::read_server_sasl(settings));
     Ok(ListenerSecurity { tls: tls.transpose()?, sasl: sasl.transpose()? })
 }

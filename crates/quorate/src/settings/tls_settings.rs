@@ -12,6 +12,7 @@ use super::key_stores::{self, KeyStoreKind};
 use super::listeners::ListenerSettings;
 use super::principal_mapping::SslPrincipalMapper;
 use super::{ControllerSettings, SecuritySettings, Settings, SettingsError, jks_file};
+pub(crate) use crate::certificates::settings::{watch_client_tls, watch_server_tls};
 
 const KEYSTORE_LOCATION: &str = "ssl.keystore.location";
 const KEY: &str = "ssl.keystore.key";
@@ -26,16 +27,6 @@ const ALLOW_DN_CHANGES: &str = "ssl.allow.dn.changes";
 const ALLOW_SAN_CHANGES: &str = "ssl.allow.san.changes";
 
 impl Settings {
-    /// Reads only the TLS configuration of a listener, if it uses TLS.
-    pub(crate) fn server_tls(
-        &self,
-        listener: &ListenerSettings,
-    ) -> Result<Option<ServerTls>, SettingsError> {
-        let settings = self.for_listener(&listener.endpoint.name);
-        let protocol = listener.protocol;
-        protocol.has_tls().then(|| read_server_tls(&settings, protocol.has_sasl())).transpose()
-    }
-
     /// Reads only the TLS configuration of connections to this listener of other nodes, if it uses
     /// TLS.
     pub(crate) fn client_tls(
@@ -113,11 +104,17 @@ impl Settings {
     }
 }
 
-/// The TLS configuration of a listener. `has_sasl` means that clients also authenticate with SASL.
+/// The TLS configuration of a listener.
 ///
 /// # Errors
 /// Invalid settings, with file and line.
-pub fn read_server_tls(settings: &Settings, has_sasl: bool) -> Result<ServerTls, SettingsError> {
+pub fn read_server_tls(
+    settings: &Settings,
+    listener: &ListenerSettings,
+) -> Result<ServerTls, SettingsError> {
+    let settings = &settings.for_listener(&listener.endpoint.name);
+    let has_sasl = listener.protocol.has_sasl();
+
     // With SASL, client certificates are optional unless this listener has its own
     // `ssl.client.auth`.
     let configured = if has_sasl {

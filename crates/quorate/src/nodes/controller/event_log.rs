@@ -294,7 +294,7 @@ mod tests {
             include_str!("event_log.rs"),
             include_str!("audit_log.rs"),
             include_str!("../../../../quorate-node/src/events.rs"),
-            include_str!("certificates/mod.rs")
+            include_str!("../../certificates/mod.rs")
         );
         let names = source.split("event = \"").skip(1);
         let names: Vec<&str> = names.filter_map(|rest| rest.split('"').next()).collect();

@@ -1,8 +1,6 @@
 //! A controller in this process: its configuration, its start, and what runs beside its event loop.
 
 mod audit_log;
-#[cfg(feature = "tls")]
-pub(crate) mod certificates;
 pub(crate) mod dynamic_quotas;
 mod event_log;
 mod log_reader;

@@ -157,7 +157,7 @@ pub struct ControllerSpec {
     #[cfg(feature = "http")]
     pub(crate) http: Option<HttpServer>,
     #[cfg(feature = "tls")]
-    pub(crate) store_watcher: Option<super::certificates::StoreWatcher>,
+    pub(crate) store_watcher: Option<crate::certificates::StoreWatcher>,
 }
 
 impl ControllerSpec {

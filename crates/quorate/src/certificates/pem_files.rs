@@ -1,4 +1,4 @@
-//! A key and an authority in PEM files, for mutual TLS on all listeners.
+//! A key and an authority in PEM files, for mutual TLS on all listeners, or for a client.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -11,7 +11,7 @@ use quorate_runtime::tls::{
 };
 
 use super::{CertificateError, HANDSHAKE_FAILS, StoreSource, StoreWatcher, TlsConfigs};
-use crate::ControllerSpec;
+use crate::{ClientSecurity, ControllerSpec};
 
 impl ControllerSpec {
     /// Uses mutual TLS on the listeners that the controller has now, and on its connections to the
@@ -32,6 +32,7 @@ impl ControllerSpec {
         key: impl Into<PathBuf>,
         authority: impl Into<PathBuf>,
     ) -> Result<ControllerSpec, CertificateError> {
+        let key = key.into();
         let listeners =
             self.listeners.iter().map(|listener| listener.endpoint.name.clone()).collect();
         let host = self
@@ -39,11 +40,15 @@ impl ControllerSpec {
             .first()
             .map(|listener| listener.endpoint.host.clone())
             .unwrap_or_default();
-        let files =
-            Arc::new(PemFiles { key: key.into(), authority: authority.into(), listeners, host });
-        let watcher = StoreWatcher::load(files.clone())?;
+        let files = Arc::new(PemFiles {
+            key: Some(key.clone()),
+            authority: authority.into(),
+            listeners,
+            host,
+        });
+        let watcher = StoreWatcher::load(files)?;
         if let Err(error) = watcher.in_use.try_handshake() {
-            tracing::warn!("{}: {HANDSHAKE_FAILS}: {error}", files.key.display());
+            tracing::warn!("{}: {HANDSHAKE_FAILS}: {error}", key.display());
         }
         watcher.in_use.warn_of_trusted_leaves();
 
@@ -58,12 +63,41 @@ impl ControllerSpec {
     }
 }
 
+/// Configures TLS for a data node, a worker, a router or any other client, as
+/// [`ClientSecurity::from_pem`] does, but from files. The files are reloaded when they change, and
+/// each new connection uses the current certificates.
+///
+/// The previous certificates stay in use if the new certificate is not valid now, has another
+/// subject, or lacks a name.
+///
+/// # Errors
+/// If a file cannot be read, or the key does not belong to the certificate.
+pub fn watch_pem_files(
+    authority: impl Into<PathBuf>,
+    key: Option<&Path>,
+) -> Result<ClientSecurity, CertificateError> {
+    let watcher = StoreWatcher::load(Arc::new(PemFiles::for_client(authority.into(), key)))?;
+    let tls = watcher.in_use.client.clone();
+    watcher.start_detached()?;
+    Ok(tls.into_iter().fold(ClientSecurity::default(), ClientSecurity::with_tls))
+}
+
 #[derive(Debug)]
-struct PemFiles {
-    key: PathBuf,
+pub(super) struct PemFiles {
+    key: Option<PathBuf>,
     authority: PathBuf,
     listeners: Vec<String>,
     host: String,
+}
+
+impl PemFiles {
+    pub(super) fn for_client(authority: PathBuf, key: Option<&Path>) -> PemFiles {
+        PemFiles { key: key.map(Into::into), authority, listeners: Vec::new(), host: String::new() }
+    }
+
+    fn key_error(&self, problem: impl std::fmt::Display) -> CertificateError {
+        file_error(self.key.as_ref().unwrap_or(&self.authority), problem)
+    }
 }
 
 impl StoreSource for PemFiles {
@@ -74,28 +108,26 @@ impl StoreSource for PemFiles {
     fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         // A pipe can be read only once.
-        for path in [&self.key, &self.authority].into_iter().filter(|path| path.is_file()) {
+        for path in self.key.iter().chain([&self.authority]).filter(|path| path.is_file()) {
             fs::read(path).ok().hash(&mut hasher);
         }
         hasher.finish()
     }
 
     fn load(&self) -> Result<TlsConfigs, CertificateError> {
-        let key = read_pem(&self.key, KeyStore::from_pem)?;
+        let key = self.key.as_ref().map(|key| read_pem(key, KeyStore::from_pem)).transpose()?;
         let trust = read_pem(&self.authority, trust_from_pem)?;
 
         let options = TlsOptions::default();
-        let server = ServerTls::new(&key, Some(&trust), ClientAuth::Required, &options);
-        let server = server.map_err(|error| file_error(&self.key, error))?;
-        let client = ClientTls::new(Some(&key), Some(&trust), true, &options);
-        let client = client.map_err(|error| file_error(&self.key, error))?;
-
-        let listeners = self.listeners.iter().map(|name| (name.clone(), server.clone()));
-        Ok(TlsConfigs {
-            listeners: listeners.collect(),
-            client: Some(client),
-            host: self.host.clone(),
-        })
+        let mut listeners = Vec::new();
+        if let Some(key) = key.as_ref().filter(|_| !self.listeners.is_empty()) {
+            let server = ServerTls::new(key, Some(&trust), ClientAuth::Required, &options);
+            let server = server.map_err(|error| self.key_error(error))?;
+            listeners.extend(self.listeners.iter().map(|name| (name.clone(), server.clone())));
+        }
+        let client = ClientTls::new(key.as_ref(), Some(&trust), true, &options);
+        let client = client.map_err(|error| self.key_error(error))?;
+        Ok(TlsConfigs { listeners, client: Some(client), host: self.host.clone() })
     }
 
     /// Peers would reject another identity only at their next connection, which is often the next
@@ -110,7 +142,7 @@ impl StoreSource for PemFiles {
         if new.subject != old.subject || !has_names {
             let problem =
                 "the new certificate has another subject or lacks a name, which requires a restart";
-            return Err(file_error(&self.key, problem));
+            return Err(self.key_error(problem));
         }
         Ok(())
     }

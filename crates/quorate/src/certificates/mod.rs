@@ -5,7 +5,7 @@
 //!    notifications miss the replacement of a symbolic link, by which Kubernetes updates a secret.
 //! 2. A change is loaded when two reads in a row agree. A file that is being written can be valid,
 //!    and lack certificates.
-//! 3. The new stores are checked, which includes a TLS handshake of the controller with itself.
+//! 3. The new stores are checked. A controller also tries a TLS handshake with itself.
 //! 4. All stores are replaced, or none. After an error the previous ones stay in use, and there is
 //!    one warning. The load is repeated, because a certificate can become valid later.
 //! 5. While the stores are rejected, the node's health and metrics say so, because a restart would
@@ -16,20 +16,21 @@
 
 mod pem_files;
 #[cfg(feature = "key-stores")]
-mod settings;
+pub(crate) mod settings;
 
 use std::fmt::{Debug, Display};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
 
 use parking_lot::Mutex;
 use quorate_node::certificates::{CertificateStore, LoadedCertificate};
-use quorate_runtime::tls::{ClientTls, ServerTls, TlsError};
+use quorate_runtime::tls::{ClientTls, ServerTls, TlsError, is_shared};
 use quorate_runtime::{Clock, LoadedCertificates};
 use quorate_types::WallTime;
 use tracing::{info, warn};
 
+pub use self::pem_files::watch_pem_files;
 use crate::loggers::CONNECTIONS;
 #[cfg(feature = "key-stores")]
 use crate::settings::ProcessRoles;
@@ -52,7 +53,7 @@ impl CertificateError {
     }
 }
 
-/// Where the key and trust stores of a controller come from.
+/// Where the key and trust stores come from.
 trait StoreSource: Debug + Send + Sync {
     /// This source with the current values of all that it refers to, except the stores.
     fn refreshed(self: Arc<Self>) -> Result<Arc<dyn StoreSource>, CertificateError>;
@@ -88,10 +89,10 @@ pub(crate) struct WatchedStores {
 }
 
 #[allow(clippy::disallowed_methods)] // The thread has nothing else to wait for.
-fn watch_stores(watcher: &Weak<Mutex<StoreWatcher>>, clock: Clock) {
+fn watch_stores(needed_watcher: impl Fn() -> Option<Arc<Mutex<StoreWatcher>>>, clock: Clock) {
     loop {
         thread::sleep(POLL_INTERVAL);
-        let Some(watcher) = watcher.upgrade() else {
+        let Some(watcher) = needed_watcher() else {
             return;
         };
 
@@ -152,9 +153,26 @@ impl StoreWatcher {
         if has_tls {
             let watcher = Arc::downgrade(&watcher);
             let thread = thread::Builder::new().name("certificates".into());
-            thread.spawn(move || watch_stores(&watcher, clock))?;
+            thread.spawn(move || watch_stores(|| watcher.upgrade(), clock))?;
         }
         Ok(WatchedStores { watcher })
+    }
+
+    /// Starts a thread that ends when nobody else uses the client's or the only listener's
+    /// configuration.
+    fn start_detached(self) -> Result<(), CertificateError> {
+        let watcher = Arc::new(Mutex::new(self));
+        let needed_watcher = move || {
+            let TlsConfigs { listeners, client, .. } = &watcher.lock().in_use;
+            is_shared(listeners.first().map(|(_, tls)| tls), client.as_ref())
+                .then(|| watcher.clone())
+        };
+
+        let thread = thread::Builder::new().name("certificates".into());
+        let thread = thread.spawn(|| watch_stores(needed_watcher, Clock::new()));
+        thread
+            .map(drop)
+            .map_err(|error| CertificateError::new(format!("cannot watch the stores: {error}")))
     }
 
     /// Reloads the stores if they have changed. Then it returns a description of the node's own
@@ -200,7 +218,7 @@ impl StoreWatcher {
         let certificates = new.in_use.certificates();
         let in_use = self.in_use.certificates();
         check_validity(&certificates, &in_use, now)?;
-        check_names(&certificates, &in_use, &*new.source)?;
+        check_names(&new.in_use, &self.in_use, &*new.source)?;
         check_handshake(&new.in_use, &self.in_use)?;
         new.in_use.warn_of_trusted_leaves();
         Ok(new)
@@ -216,8 +234,8 @@ impl StoreWatcher {
     }
 }
 
-/// The TLS configurations of a controller.
-#[derive(Debug)]
+/// The TLS configurations that are reloaded together.
+#[derive(Debug, Default)]
 struct TlsConfigs {
     /// Those of the listeners, by name.
     listeners: Vec<(String, ServerTls)>,
@@ -326,22 +344,24 @@ fn check_validity(
     Ok(())
 }
 
-/// Rejects a change of a listener's identity. Connections to other nodes use the key store of the
+/// Rejects a change of identity. A controller connects to other nodes with the key store of its
 /// first listener.
 fn check_names(
-    new: &[LoadedCertificate],
-    in_use: &[LoadedCertificate],
+    new: &TlsConfigs,
+    in_use: &TlsConfigs,
     source: &dyn StoreSource,
 ) -> Result<(), CertificateError> {
-    for old in
-        in_use.iter().filter(|certificate| certificate.is_leaf && certificate.listener.is_some())
-    {
-        if let Some(new) = new
-            .iter()
-            .find(|certificate| certificate.is_leaf && certificate.listener == old.listener)
-        {
-            source.check_change(old, new)?;
-        }
+    // `replace_with` reports a listener that no longer uses TLS.
+    let is_checked = |old: &LoadedCertificate| match &old.listener {
+        Some(name) => new.listeners.iter().any(|(other, _)| other == name),
+        None => in_use.listeners.is_empty(),
+    };
+
+    let certificates = new.certificates();
+    for old in in_use.certificates().iter().filter(|old| old.is_leaf && is_checked(old)) {
+        let new = certificates.iter().find(|new| new.is_leaf && new.listener == old.listener);
+        let new = new.ok_or_else(|| CertificateError::new("the new certificate is malformed"))?;
+        source.check_change(old, new)?;
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_types::NodeId;
 
+use super::pem_files::PemFiles;
 use super::*;
 use crate::ControllerSpec;
 use crate::settings::{ControllerSettings, ProcessRoles, Settings, SettingsError};
@@ -441,4 +442,33 @@ fn a_reload_keeps_the_mapping_rules() {
         let has_principal = fixture.watcher.unwrap().in_use.try_handshake().is_ok();
         assert_eq!(has_principal, old == "DEFAULT");
     }
+}
+
+#[test]
+fn clients_reload_their_files_and_keep_their_subject() {
+    let fixture = WatchedStores::new();
+    fixture.write("key.pem", &pem("server.pem"));
+    fixture.write("ca.pem", &pem("ca.pem"));
+    let properties = format!("security.protocol=SSL\nssl.keystore.type=PEM\nssl.truststore.type=PEM\n{FILES}");
+    fixture.write("client", &properties.replace("DIR", fixture.directory.path().to_str().unwrap()));
+    let clients = [
+        watch_pem_files(fixture.path("ca.pem"), Some(&fixture.path("key.pem"))).unwrap(),
+        crate::settings::load_client_security(&fixture.path("client")).unwrap(),
+    ];
+    let loaded = clients.map(|client| LoadedCertificates::new(Vec::new(), client.tls().cloned()));
+    let before = loaded[0].current();
+
+    fixture.write("key.pem", &pem("new-authority.pem"));
+    fixture.write("ca.pem", &pem("new-ca.pem"));
+    for loaded in &loaded {
+        quorate_test_support::wait_until("a reload", || {
+            loaded.current().iter().all(|certificate| !before.contains(certificate))
+        });
+    }
+
+    let mut other = WatchedStores::new();
+    let files = PemFiles::for_client(fixture.path("ca.pem"), Some(&fixture.path("key.pem")));
+    other.watcher = Some(StoreWatcher::load(Arc::new(files)).unwrap());
+    fixture.write("key.pem", &pem("elsewhere.pem"));
+    assert!(other.poll(2, YEAR_2100)[0].contains("another subject"));
 }

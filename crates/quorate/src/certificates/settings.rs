@@ -4,11 +4,14 @@ use std::sync::Arc;
 
 use quorate_node::certificates::LoadedCertificate;
 use quorate_runtime::Clock;
+use quorate_runtime::tls::{ClientTls, ServerTls};
 use quorate_types::WallTime;
 
 use super::{CertificateError, StoreSource, StoreWatcher, TlsConfigs};
 use crate::RunningController;
 use crate::nodes::run_blocking;
+use crate::settings::listeners::ListenerSettings;
+use crate::settings::tls_settings::{read_client_tls, read_server_tls};
 use crate::settings::{
     ControllerSettings, ProcessRoles, SecuritySettings, Settings, SettingsError,
 };
@@ -50,13 +53,55 @@ impl From<SettingsError> for CertificateError {
 #[derive(Debug)]
 struct SettingsSource {
     settings: Settings,
-    roles: ProcessRoles,
+    user: StoreUser,
+}
+
+/// Whose stores the settings name.
+#[derive(Debug, Clone)]
+enum StoreUser {
+    /// All listeners of a controller, and its connections to its peers.
+    Controller(ProcessRoles),
+    /// One listener of a broker.
+    Listener(ListenerSettings),
+    /// Outgoing connections.
+    Client,
+}
+
+/// Reads the TLS settings of outgoing connections, and reloads their stores when they change.
+pub(crate) fn watch_client_tls(settings: &Settings) -> Result<ClientTls, SettingsError> {
+    let loaded = settings.tls_fingerprint();
+    let tls = read_client_tls(settings)?;
+    let in_use = TlsConfigs { client: Some(tls.clone()), ..TlsConfigs::default() };
+    watch(settings, StoreUser::Client, loaded, in_use).map(|()| tls)
+}
+
+/// The same for a listener of a broker.
+pub(crate) fn watch_server_tls(
+    settings: &Settings,
+    listener: &ListenerSettings,
+) -> Result<ServerTls, SettingsError> {
+    let loaded = settings.tls_fingerprint();
+    let tls = read_server_tls(settings, listener)?;
+    let listeners = vec![(listener.endpoint.name.clone(), tls.clone())];
+    let in_use = TlsConfigs { listeners, ..TlsConfigs::default() };
+    watch(settings, StoreUser::Listener(listener.clone()), loaded, in_use).map(|()| tls)
+}
+
+fn watch(
+    settings: &Settings,
+    user: StoreUser,
+    loaded: u64,
+    in_use: TlsConfigs,
+) -> Result<(), SettingsError> {
+    let source = Arc::new(SettingsSource { settings: settings.clone(), user });
+    let started = StoreWatcher::new(source, loaded, in_use).start_detached();
+    started.map_err(|error| SettingsError::new(error.message))
 }
 
 impl StoreSource for SettingsSource {
     fn refreshed(self: Arc<Self>) -> Result<Arc<dyn StoreSource>, CertificateError> {
         let settings = self.settings.with_current_tls_references()?;
-        Ok(Arc::new(SettingsSource { settings, roles: self.roles }))
+        Ok(Arc::new(SettingsSource { settings, user: self.user.clone() }))
     }
 
     fn fingerprint(&self) -> u64 {
@@ -64,18 +109,31 @@ impl StoreSource for SettingsSource {
     }
 
     fn roles(&self) -> ProcessRoles {
-        self.roles
+        match self.user {
+            StoreUser::Controller(roles) => roles,
+            _ => ProcessRoles::Broker,
+        }
     }
 
     fn load(&self) -> Result<TlsConfigs, CertificateError> {
-        let controller = ControllerSettings::with_roles(&self.settings, self.roles)?;
+        let controller = match &self.user {
+            StoreUser::Controller(roles) => ControllerSettings::with_roles(&self.settings, *roles)?,
+            StoreUser::Listener(listener) => {
+                let tls = read_server_tls(&self.settings, listener)?;
+                let listeners = vec![(listener.endpoint.name.clone(), tls)];
+                return Ok(TlsConfigs { listeners, ..TlsConfigs::default() });
+            }
+            StoreUser::Client => {
+                let client = Some(read_client_tls(&self.settings)?);
+                return Ok(TlsConfigs { client, ..TlsConfigs::default() });
+            }
+        };
 
         // SASL is not reloaded, so a JAAS file that has been removed must not prevent a renewal.
         let mut listeners = Vec::new();
-        for listener in &controller.listeners {
-            if let Some(tls) = self.settings.server_tls(listener)? {
-                listeners.push((listener.endpoint.name.clone(), tls));
-            }
+        for listener in controller.listeners.iter().filter(|listener| listener.protocol.has_tls()) {
+            let tls = read_server_tls(&self.settings, listener)?;
+            listeners.push((listener.endpoint.name.clone(), tls));
         }
         let client = self.settings.client_tls(&controller.listeners[0])?;
         Ok(TlsConfigs { listeners, client, host: controller.host_for_peers().to_owned() })
@@ -97,7 +155,10 @@ impl StoreWatcher {
         controller: &ControllerSettings,
         roles: ProcessRoles,
     ) -> Result<(SecuritySettings, StoreWatcher), SettingsError> {
-        let source = Arc::new(SettingsSource { settings: settings.clone(), roles });
+        let source = Arc::new(SettingsSource {
+            settings: settings.clone(),
+            user: StoreUser::Controller(roles),
+        });
         let loaded = source.fingerprint();
         let security = SecuritySettings::new(settings, controller)?;
 
@@ -123,7 +184,7 @@ impl StoreWatcher {
             .and_then(|controller| SecuritySettings::new(&settings, &controller))
             .inspect_err(|error| self.reject_configuration(&error.to_string()))?;
 
-        let source = Arc::new(SettingsSource { settings, roles });
+        let source = Arc::new(SettingsSource { settings, user: StoreUser::Controller(roles) });
         let new = self
             .load_checked(source, now)
             .inspect_err(|error| self.reject_configuration(&error.message))?;
