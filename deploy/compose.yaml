@@ -20,6 +20,9 @@ x-controller-environment: &controller-environment
   KAFKA_LISTENERS: CONTROLLER://:9093
   KAFKA_CONTROLLER_QUORUM_VOTERS: 1@controller-1:9093,2@controller-2:9093,3@controller-3:9093
   KAFKA_QUORATE_METRICS_LISTENER: 0.0.0.0:9404
+  # Only this machine and the other containers reach the controllers.
+  KAFKA_QUORATE_OPEN_ACCESS: "true"
+  KAFKA_QUORATE_STATUS_PAGE_NAMES_ENABLE: "true"
 
 x-controller: &controller
   build:

@@ -142,6 +142,9 @@ enum Command {
         /// permission
         #[arg(long)]
         bootstrap: bool,
+        /// Lets anybody who reaches this node use it, also beyond loopback
+        #[arg(long)]
+        open_access: bool,
     },
     #[command(flatten)]
     Request(Request),
@@ -152,7 +155,7 @@ async fn main() -> anyhow::Result<ExitCode> {
     let Args { servers, peers, command } = Args::parse();
     let request = match command {
         Command::Request(request) => request,
-        Command::Serve { id, directory, bootstrap } => {
+        Command::Serve { id, directory, bootstrap, open_access } => {
             let Some((_, address)) = (1..).zip(servers.split(',')).find(|(node, _)| *node == id)
             else {
                 anyhow::bail!("--servers has no address for node {id}");
@@ -160,8 +163,11 @@ async fn main() -> anyhow::Result<ExitCode> {
 
             tracing_subscriber::fmt().init();
             let mode = if bootstrap { StartMode::BootstrapOrJoin } else { StartMode::Auto };
-            let spec = ServiceSpec::new(Locks, NodeId(id), directory, &peers).with_start_mode(mode);
-            let locks = spec.start().await?;
+            let mut spec = ServiceSpec::new(Locks, NodeId(id), directory, &peers);
+            if open_access {
+                spec = spec.with_open_access();
+            }
+            let locks = spec.with_start_mode(mode).start().await?;
             locks.serve(address).await?;
             return Ok(ExitCode::SUCCESS);
         }

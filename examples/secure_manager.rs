@@ -1,8 +1,6 @@
 //! A manager with mutual TLS and an authorizer: the program of `docs/permissions.md`, which
 //! explains it.
 
-use std::fs;
-
 use clap::{Parser, Subcommand};
 use quorate::client::Client;
 use quorate::controller::manager::{Manager, Tx};
@@ -12,6 +10,7 @@ use quorate::metadata::{AclOperation, AclPermission, PatternType, ResourceType, 
 use quorate::protocol::messages::CreateAclsRequest;
 use quorate::protocol::messages::create_acls::AclCreation;
 use quorate::shards::WorkerSpec;
+use quorate::tls::watch_pem_files;
 use quorate::types::{ErrorCode, NodeId};
 use quorate::{ClientSecurity, ControllerSpec, ManagerClient, ObserverSpec, StartMode};
 
@@ -41,9 +40,7 @@ struct Process {
 impl Process {
     fn new(name: &str, controllers: String) -> anyhow::Result<Process> {
         let key_file = format!("tls/{name}.pem");
-        let authority = fs::read(AUTHORITY_FILE)?;
-        let key = fs::read(&key_file)?;
-        let security = ClientSecurity::from_pem(&authority, Some(&key))?;
+        let security = watch_pem_files(AUTHORITY_FILE, Some(key_file.as_ref()))?;
         Ok(Process { controllers, key_file, security })
     }
 

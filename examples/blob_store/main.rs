@@ -10,7 +10,6 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
-use std::fs;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -92,7 +91,7 @@ enum ClientCommand {
 fn main() -> anyhow::Result<ExitCode> {
     let Args { controllers, key, command } = Args::parse();
     let security = match &key {
-        Some(key) => ClientSecurity::from_pem(&fs::read(AUTHORITY_FILE)?, Some(&fs::read(key)?))?,
+        Some(key) => quorate::tls::watch_pem_files(AUTHORITY_FILE, Some(key))?,
         None => ClientSecurity::default(),
     };
     let observer = ObserverSpec::new(&controllers)?.with_client_security(security.clone());

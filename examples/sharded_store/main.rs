@@ -413,6 +413,9 @@ enum Command {
         /// the first start
         #[arg(long, conflicts_with = "standalone")]
         bootstrap: bool,
+        /// Lets anybody who reaches this controller control the cluster, also beyond loopback
+        #[arg(long)]
+        open_access: bool,
         /// The time after which the shards of a silent worker move, if not the library's default
         #[arg(long)]
         session_seconds: Option<u64>,
@@ -484,7 +487,15 @@ async fn main() -> anyhow::Result<()> {
     let follow = || client::follow(&controllers);
 
     match command {
-        Command::Controller { id, directory, listen, standalone, bootstrap, session_seconds } => {
+        Command::Controller {
+            id,
+            directory,
+            listen,
+            standalone,
+            bootstrap,
+            open_access,
+            session_seconds,
+        } => {
             let mut spec = ControllerSpec::new(NodeId(id), directory, &controllers)?;
             if standalone {
                 spec = spec.with_start_mode(StartMode::Standalone);
@@ -496,6 +507,9 @@ async fn main() -> anyhow::Result<()> {
                 spec = spec.with_start_mode(StartMode::JoinOnly);
             }
 
+            if open_access {
+                spec = spec.with_open_access();
+            }
             if let Some(seconds) = session_seconds {
                 spec.config.broker_session_timeout = Duration::from_secs(seconds);
             }

@@ -4,6 +4,7 @@ import http.client
 import random
 import secrets
 import socket
+import ssl
 import struct
 import threading
 import time
@@ -125,9 +126,11 @@ class TenantClient(Writer):
 class QuotaClient(Writer):
     """Sets quotas of new users, which needs no broker. Like Kafka's clients, it retries until it finds the leader."""
 
-    def __init__(self, controllers):
+    def __init__(self, controllers, certificates):
         super().__init__()
         self.controllers = controllers
+        self.tls = ssl.create_default_context(cafile=certificates / "ca.pem")
+        self.tls.load_cert_chain(certificates / "key.pem")
 
     def send_next(self):
         user = f"user-{secrets.token_hex(8)}"
@@ -139,8 +142,7 @@ class QuotaClient(Writer):
             time.sleep(PAUSE_SECONDS)
         self.failures.append(user)
 
-    @staticmethod
-    def _set_quota(address, user):
+    def _set_quota(self, address, user):
         def string(text):
             return struct.pack(">h", len(text)) + text.encode()
 
@@ -153,7 +155,9 @@ class QuotaClient(Writer):
         request = header + array_of(entity + change) + struct.pack("?", False)
 
         try:
-            with socket.create_connection(address, timeout=2) as connection, connection.makefile("rb") as response:
+            plain = socket.create_connection(address, timeout=2)
+            connection = self.tls.wrap_socket(plain, server_hostname="localhost")
+            with connection, connection.makefile("rb") as response:
                 connection.sendall(struct.pack(">i", len(request)) + request)
                 _size, _correlation_id, _throttle_ms, count, error = struct.unpack(">iiiih", response.read(18))
         except (OSError, struct.error):

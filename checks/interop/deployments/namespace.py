@@ -4,8 +4,10 @@ import json
 import os
 import re
 import secrets
+import shutil
 
 from harness.clusters import ROOT
+from harness.containers import CREATE_CERTIFICATES
 from harness.procs import run
 from harness.runbook import STEP
 from harness.steps import check
@@ -40,6 +42,9 @@ class Namespace:
         addresses = self.get("nodes")["items"][0]["status"]["addresses"]
         self.node = next(address["address"] for address in addresses if address["type"] == "InternalIP")
         self.follow(KUBERNETES_GUIDE, "namespace")
+
+        (self.home / "deploy").mkdir()
+        shutil.copy(CREATE_CERTIFICATES, self.home / "deploy")
 
     def delete(self):
         self.try_shell(

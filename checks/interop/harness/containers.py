@@ -16,11 +16,12 @@ from .steps import check
 
 DEPLOY = ROOT / "deploy"
 COMPOSE_FILE = DEPLOY / "compose.yaml"
-MANIFEST = DEPLOY / "kubernetes" / "quorate.yaml"
-NETWORK_POLICY = DEPLOY / "kubernetes" / "network-policy.yaml"
+MANIFEST = DEPLOY / "kubernetes" / "quorate-tls.yaml"
+CREATE_CERTIFICATES = DEPLOY / "create-certificates"
 SERVICE_MANIFEST = ROOT / "examples" / "tenant_service" / "kubernetes.yaml"
 UNIT = DEPLOY / "systemd" / "quorate.service"
 NAMESPACE = "streams"
+TLS_DIRECTORY = "/etc/quorate/tls"
 
 # The host is empty or 0.0.0.0 in the address of a listener.
 ADDRESS = re.compile(r"(?:^|(?<=[/@, ]))([\w.-]*):(\d+)(?=,|$)")
@@ -81,9 +82,9 @@ def unit_container():
     """The systemd unit with the example of its environment file."""
 
     def read(path):
-        return dict(re.findall(r"^(\w+)=(.*)$", path.read_text(), re.MULTILINE))
+        return dict(re.findall(r"^(\w+)='?(.*?)'?$", path.read_text(), re.MULTILINE))
 
-    unit, environment = read(UNIT), read(UNIT.with_name("quorate.env"))
+    unit, environment = read(UNIT), read(UNIT.with_name("quorate-tls.env"))
     return Container("one.example.com", unit["ExecStart"].split(), environment, f"/var/lib/{unit['StateDirectory']}")
 
 
@@ -94,6 +95,17 @@ class LocalEngine:
         self.context = context
         self.hosts = set(hosts)
         self.ports = {}
+        self.tls = context.directory("tls")
+        if not (self.tls / "ca.pem").exists():
+            code, out = run([str(CREATE_CERTIFICATES), str(self.tls), "controller=IP:127.0.0.1", "backup", "stranger"])
+            check(code == 0, out)
+
+    def command_config(self, role, text=None):
+        """The options of a command that has the certificate of this role in its client.properties."""
+        text = text or UNIT.with_name("client.properties").read_text()
+        path = self.tls / f"{role}.properties"
+        path.write_text(text.replace(TLS_DIRECTORY, str(self.tls / role)))
+        return ["--command-config", str(path)]
 
     def port(self, host, port):
         check(host in self.hosts, f"{host} is not the name of a container")
@@ -117,6 +129,7 @@ class LocalEngine:
             return self.address(host, port)
 
         def replace(value):
+            value = value.replace(TLS_DIRECTORY, str(self.tls / "controller"))
             return ADDRESS.sub(replace_address, value).replace(container.volume, str(self.volume(container)))
 
         return {name: replace(value) for name, value in container.environment.items()}

@@ -184,6 +184,9 @@ class Controller:
             "log.dirs": self.log_dir,
             **self.quorum.controller_entries,
         }
+        if not address.startswith(("127.", "localhost:")):
+            # Such an address is in a network namespace of this run.
+            entries["quorate.open.access"] = "true"
         write_properties(self.properties, entries)
 
     @property

@@ -15,14 +15,15 @@ from .kubernetes import KubernetesSuite
 from .kubernetes_tenants import KubernetesTenantsSuite
 from .linearizability import LinearizabilitySuite
 from .lost_disks import LostDisksSuite
-from .power_failures import PowerFailuresSuite
 from .malformed import MalformedSuite
 from .mixed import MixedSuite
 from .monitoring import MonitoringSuite
 from .operators import OperatorsSuite
+from .power_failures import PowerFailuresSuite
 from .rebalance import RebalanceSuite
 from .records import RecordsSuite
 from .recovery import RecoverySuite
+from .secure_guides import SecureGuidesSuite
 from .security import SecuritySuite
 from .site_files import SiteFilesSuite
 from .static import StaticSuite
@@ -40,4 +41,5 @@ SUITES = [
     RecordsSuite, RebalanceSuite, MonitoringSuite, StatusPageSuite, VerdictsSuite, FilesSuite, TortureSuite,
     AttackSuite, BatchesSuite, LinearizabilitySuite, UpgradesSuite, SiteFilesSuite, KubernetesSuite,
     KubernetesTenantsSuite, TakeoverSuite, LostDisksSuite, PowerFailuresSuite, DrainsSuite, TenantLimitsSuite,
+    SecureGuidesSuite,
 ]  # fmt: skip

@@ -1,5 +1,6 @@
 """The files in `deploy/`: they are valid, and their commands and environments start a cluster."""
 
+import dataclasses
 import json
 import re
 import shlex
@@ -9,7 +10,7 @@ import urllib.request
 
 from harness import containers
 from harness.clients import HOME, SCRIPTS
-from harness.containers import COMPOSE_FILE, MANIFEST, NETWORK_POLICY, SERVICE_MANIFEST, UNIT, LocalEngine
+from harness.containers import COMPOSE_FILE, MANIFEST, SERVICE_MANIFEST, UNIT, LocalEngine
 from harness.procs import run, wait_for_value, wait_until
 from harness.steps import Skipped, check, step
 
@@ -47,13 +48,13 @@ class ContainersSuite:
     def read_yaml(self, path):
         return json.loads(self.run_linter("python", SCRIPTS / "read_yaml.py", path))
 
-    def wait_for_voters(self, engine, members):
+    def wait_for_voters(self, engine, members, *options):
         """Waits until the voters are the present directories of these containers."""
         addresses = ",".join(engine.address(member.host, CONTROLLER_PORT) for member in members)
 
         def voters():
             code, out = run(
-                [str(self.context.quorate), "quorum", "status", "--json", "--bootstrap-controller", addresses]
+                [str(self.context.quorate), "quorum", "status", "--json", "--bootstrap-controller", addresses, *options]
             )
             return [voter["directoryId"] for voter in json.loads(out)["voters"]] if code == 0 else []
 
@@ -65,6 +66,21 @@ class ContainersSuite:
 
         return wait_for_value(voters, are_members, 60, "quorum of all controllers")
 
+    def check_permissions(self, engine, member):
+        """The backup job needs the ACL of the guide, and neither a stranger nor an anonymous client may do anything."""
+        connect = ["--bootstrap-controller", engine.address(member.host, CONTROLLER_PORT)]
+
+        def succeeds(role, *words):
+            options = engine.command_config(role) if role else []
+            return run([str(self.context.quorate), *words, *connect, *options], seconds=60)[0] == 0
+
+        backup = ["backup", "--output", str(self.context.directory("backups") / member.host)]
+        check(not succeeds("backup", *backup), "a backup without the ACL")
+        acl = ["--principal", "User:CN=backup", "--operation", "Read", "--topic", "quorate:observer"]
+        check(succeeds("controller", "acls", "add", *acl) and succeeds("backup", *backup), "no backup with the ACL")
+        for role in ("stranger", None):
+            check(not succeeds(role, *backup) and not succeeds(role, "acls", "add", *acl), f"{role} is admitted")
+
     @step("the linters are installed", setup=True)
     def install_linters(self):
         self.linters = self.context.clients.install_packages("linters", HOME / "linter-requirements.txt")
@@ -75,7 +91,7 @@ class ContainersSuite:
 
     @step("the manifests follow the schemas of Kubernetes, without unknown fields")
     def kubernetes_schema(self):
-        for manifest in (MANIFEST, NETWORK_POLICY, SERVICE_MANIFEST):
+        for manifest in (MANIFEST, SERVICE_MANIFEST):
             out = self.run_linter(
                 "kubernetes-validate", "--strict", "--kubernetes-version", KUBERNETES_VERSION, manifest
             )
@@ -88,7 +104,7 @@ class ContainersSuite:
         backup = specs["CronJob"]["jobTemplate"]["spec"]["template"]
         ports = {port["name"]: port["containerPort"] for port in controller["spec"]["containers"][0]["ports"]}
 
-        [policy] = [document["spec"] for document in self.read_yaml(NETWORK_POLICY)]
+        policy = specs["NetworkPolicy"]
         sources = {port["port"]: rule.get("from") for rule in policy["ingress"] for port in rule["ports"]}
         check(policy["podSelector"]["matchLabels"] == controller["metadata"]["labels"], policy["podSelector"])
         check(sources.keys() == set(ports.values()) and sources[ports["http"]] is None, sources)
@@ -131,6 +147,21 @@ class ContainersSuite:
             code = server.terminate(30)
         check(code == 0, f"exit code {code}")
 
+    @step("three units form a cluster that is closed to strangers")
+    def unit_cluster(self):
+        hosts = [f"{name}.example.com" for name in ("one", "two", "three")]
+        engine = LocalEngine(self.context, hosts)
+        members = [dataclasses.replace(containers.unit_container(), host=host) for host in hosts]
+        for node_id, member in enumerate(members, start=1):
+            shutil.rmtree(engine.volume(member), ignore_errors=True)
+            member.environment |= {"KAFKA_NODE_ID": str(node_id), "KAFKA_QUORATE_BOOTSTRAP_ENABLE": "true"}
+
+        servers = [engine.controller(member).start() for member in members]
+        self.wait_for_voters(engine, members, *engine.command_config("controller"))
+        self.check_permissions(engine, members[0])
+        for server in servers:
+            server.terminate(30)
+
     @step("a lone pod is live and not ready; three are ready; one with a new volume is ready when it is a voter again")
     def stateful_set(self):
         [stateful_set] = [document for document in self.read_yaml(MANIFEST) if document["kind"] == "StatefulSet"]
@@ -139,6 +170,8 @@ class ContainersSuite:
         engine = LocalEngine(self.context, [pod.host for pod in pods])
         servers = [engine.controller(pod) for pod in pods]
         servers[0].env["KAFKA_QUORATE_BOOTSTRAP_ENABLE"] = "true"
+        [client] = [it["data"] for it in self.read_yaml(MANIFEST) if it["metadata"]["name"] == "quorate-client"]
+        as_controller = engine.command_config("controller", client["client.properties"])
 
         def probe(pod, name):
             request = spec[name]["httpGet"]
@@ -153,7 +186,8 @@ class ContainersSuite:
         for server in servers[1:]:
             server.start()
         wait_until(lambda: all(probe(pod, "readinessProbe") == 200 for pod in pods), 60, "readiness of all pods")
-        before = self.wait_for_voters(engine, pods)
+        before = self.wait_for_voters(engine, pods, *as_controller)
+        self.check_permissions(engine, pods[0])
 
         servers[0].kill()
         shutil.rmtree(engine.volume(pods[0]))
@@ -164,13 +198,13 @@ class ContainersSuite:
         # The disruption budget now allows this. Without the vote of the new volume, no leader could follow.
         servers[1].kill()
         address = engine.address(pods[0].host, CONTROLLER_PORT)
-        health = [str(self.context.quorate), "health", "--without", "1", "--bootstrap-controller", address]
+        health = [str(self.context.quorate), "health", "--without", "1", "--bootstrap-controller", address, *as_controller]
         wait_until(lambda: run(health)[0] == 0, 60, "majority without pod 1")
 
         # The voters do not change, so only the probe shows that the process runs and handles SIGTERM.
         servers[1].start()
         wait_until(lambda: probe(pods[1], "readinessProbe") == 200, 60, "readiness of the restarted pod")
-        after = self.wait_for_voters(engine, pods)
+        after = self.wait_for_voters(engine, pods, *as_controller)
 
         codes = [server.terminate(30) for server in servers]
         check(codes == [0] * len(pods), f"exit codes {codes}")

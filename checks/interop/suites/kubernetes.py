@@ -43,12 +43,17 @@ class KubernetesSuite:
     def first_apply(self):
         self.namespace = Namespace(self.context, KUBERNETES_GUIDE)
         self.namespace.copy_manifest(MANIFEST)
+        self.namespace.follow(KUBERNETES_GUIDE, "certificates")
         self.namespace.follow(KUBERNETES_GUIDE, "apply")
         self.controllers = Controllers(self.namespace)
         self.controllers.check_waiting_for_restore()
         self.controllers.follow("bootstrap")
+        self.controllers.follow("allow-backups")
 
-        self.client = QuotaClient([self.namespace.expose(pod, 9093) for pod in self.controllers.pods])
+        # The clients come through node ports, which the network policy would refuse.
+        self.namespace.shell("kubectl delete networkpolicy quorate")
+        addresses = [self.namespace.expose(pod, 9093) for pod in self.controllers.pods]
+        self.client = QuotaClient(addresses, self.namespace.home / "tls" / "admin")
         self.client.start()
         return self.check_undisturbed()
 

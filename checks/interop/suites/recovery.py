@@ -269,7 +269,7 @@ class RecoverySuite:
                 # Such a controller knows its own address only from the list of voters.
                 on_all_interfaces = f"listeners=CONTROLLER://:{node.address.rpartition(':')[2]}"
                 text = node.properties.read_text().replace(f"listeners=CONTROLLER://{node.address}", on_all_interfaces)
-                node.properties.write_text(text)
+                node.properties.write_text(text + "\nquorate.open.access=true\n")
 
                 self.run("make-dynamic", node)
                 self.run("make-dynamic", node)

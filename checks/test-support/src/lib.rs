@@ -10,5 +10,7 @@ mod ports;
 mod tcp_quorum;
 
 pub use dataless_broker::DatalessBroker;
+#[cfg(target_os = "linux")]
+pub use ports::bind_wildcard_on_loopback;
 pub use ports::{PortRange, bind_free_port, free_port};
 pub use tcp_quorum::*;

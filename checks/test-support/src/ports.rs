@@ -73,3 +73,17 @@ fn is_free(port: u16) -> bool {
     TcpStream::connect_timeout(&address, Duration::from_secs(5))
         .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
 }
+
+/// A listener at `0.0.0.0:port` that only this machine can reach, because it is tied to the
+/// loopback device.
+#[cfg(target_os = "linux")]
+pub fn bind_wildcard_on_loopback(port: u16) -> TcpListener {
+    use socket2::{Domain, Socket, Type};
+
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    socket.set_reuse_address(true).unwrap();
+    socket.bind_device(Some(b"lo")).unwrap();
+    socket.bind(&std::net::SocketAddr::from(([0; 4], port)).into()).unwrap();
+    socket.listen(128).unwrap();
+    socket.into()
+}

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate::settings::{ControllerSettings, SecuritySettings};
+use quorate::settings::{ControllerSettings, SecuritySettings, Settings};
 use quorate::storage::vfs::OsVfs;
 use quorate::storage::{MetaProperties, StorageError, file_names};
 use quorate::types::Offset;
@@ -68,7 +68,7 @@ impl Info {
             }
             Err(error) => problems.push(error.to_string()),
         }
-        problems.extend(metadata_problems(&controller.metadata_log_dir));
+        problems.extend(metadata_problems(&controller.metadata_log_dir, &settings));
         problems.extend(missing_id_problem(&controller));
 
         let dirs: Vec<String> = found.iter().map(|dir| dir.display().to_string()).collect();
@@ -97,13 +97,17 @@ fn read_meta_properties(dir: &Path) -> Result<Option<MetaProperties>, String> {
     }
 }
 
-/// The problems that prevent the controller from reading the metadata in a directory.
-fn metadata_problems(dir: &Path) -> Vec<String> {
+/// The problems that prevent the controller from starting with the metadata in a directory.
+fn metadata_problems(dir: &Path, settings: &Settings) -> Vec<String> {
     if !dir.join(file_names::METADATA_PARTITION_DIR).is_dir() {
         return Vec::new();
     }
     match read_directory(dir, Offset(i64::MAX)) {
-        Ok(found) => found.problems,
+        Ok(found) => {
+            let open =
+                settings.check_open_access().err().filter(|_| found.image.has_safe_defaults());
+            found.problems.into_iter().chain(open.map(|error| error.to_string())).collect()
+        }
         Err(error) => vec![error.to_string()],
     }
 }

@@ -35,6 +35,7 @@ mod format;
 mod info;
 mod json;
 mod output;
+mod password;
 mod recover;
 mod remote;
 mod settings_source;

@@ -414,6 +414,12 @@ impl<P> Raft<P> {
         can_join && self.kraft_version() > KRaftVersion::STATIC && !self.is_voter()
     }
 
+    /// Delays the requests by which an observer becomes a voter by itself, or ends that delay. A
+    /// node can so check the replicated state first, and stop without having changed the voters.
+    pub fn pause_joining(&mut self, is_paused: bool) {
+        self.is_joining_paused = is_paused;
+    }
+
     /// Whether this node is on its way to becoming a voter: it is an observer that joins by itself,
     /// or its addition is not committed yet. Until then the quorum cannot count on its vote.
     pub fn is_joining(&self) -> bool {
@@ -452,7 +458,8 @@ impl<P> Raft<P> {
                 // since.
                 has_caught_up && self.has_fetched_since_join_request
             };
-            return self.wants_to_join() && self.has_address_to_itself() && is_log_recent;
+            let may_request = !self.is_joining_paused && self.has_address_to_itself();
+            return self.wants_to_join() && may_request && is_log_recent;
         }
 
         // Every leader refuses an update without a directory id. The retries would interrupt the

@@ -59,6 +59,7 @@ pub struct Raft<P> {
     /// Whether a fetch has succeeded since this node last requested a change of its own entry in
     /// the voter set.
     pub(crate) has_fetched_since_join_request: bool,
+    pub(crate) is_joining_paused: bool,
     pub(crate) disk: DiskQueue,
     pub(crate) requests: RequestManager,
     pub(crate) leader_search: Option<LeaderSearch>,
@@ -121,6 +122,7 @@ impl<P> Raft<P> {
         let mut raft = Raft {
             disk_replacement: config.disk_replacement,
             has_fetched_since_join_request: true,
+            is_joining_paused: false,
             leader_search: LeaderSearch::new(&config, now),
             config,
             rng,

@@ -34,9 +34,9 @@ pub fn empty_cluster_id(kind: &str) -> String {
     format!("{kind}.empty")
 }
 
-/// The `cluster.id` of a directory that is restored from the backup with this checksum.
-pub fn restored_cluster_id(kind: &str, checksum: u32) -> String {
-    format!("{}{checksum:08x}", restored_prefix(kind))
+/// The `cluster.id` of a directory that is restored from the backup with this name.
+pub fn restored_cluster_id(kind: &str, backup: &str) -> String {
+    format!("{}{backup}", restored_prefix(kind))
 }
 
 /// No random id contains `~`.

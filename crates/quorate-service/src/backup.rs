@@ -15,13 +15,13 @@ use quorate_node::recovery::{RecoverError, write_directory};
 use quorate_node::replica::CodecError;
 use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader};
-use quorate_runtime::{BackupOutput, Clock, os_seeded_rng, restored_cluster_id};
+use quorate_runtime::{BackupOutput, Clock, os_seeded_rng};
 use quorate_storage::vfs::{OsVfs, Vfs};
 use quorate_storage::{BatchReader, LogFiles, LogSource, MetaProperties, StorageError, file_names};
 use quorate_types::{DirectoryId, EpochHistory, NodeId, Offset, OffsetAndEpoch};
 
 use crate::client::RequestError;
-use crate::directory::{is_of_service, is_restored_from, service_name};
+use crate::directory::{is_of_service, is_restored_from, restored_id, service_name};
 use crate::encoding::{self, RecordDecoder, SnapshotEncoder};
 use crate::state_machine::{FullState, LogRecord, StateMachine};
 
@@ -245,7 +245,7 @@ pub fn restore<S: StateMachine>(
     let snapshot = LogFiles::list(source.vfs(), source.dir())?.open_snapshot(source.end())?;
     let mut content = StoredSnapshot(BatchReader::open(source.vfs(), snapshot.path())?);
     let properties = MetaProperties {
-        cluster_id: Some(restored_cluster_id(S::name(), info.checksum)),
+        cluster_id: Some(restored_id::<S>(source.cluster_id(), info.checksum)),
         node: Some(id),
         directory: Some(DirectoryId(os_seeded_rng().uuid())),
     };

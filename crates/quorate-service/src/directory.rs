@@ -8,17 +8,25 @@
 //! | `NAME.restored~CHECKSUM` | has the data of that backup, and belongs to no deployment yet |
 //! | `NAME.RANDOM` | belongs to the deployment with this id |
 //! | `NAME.RANDOM~CHECKSUM` | the same for a deployment that has begun with that backup |
+//!
+//! A deployment that has begun empty with 0.2 or later is [closed](crate::open_access), and has
+//! `~closed` behind `RANDOM`. A restore inherits that mark, behind `restored`. Version 0.1 passes the
+//! mark on as a part of the id or of the checksum.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use quorate_node::bootstrap::{DirectoryState, NodeStatus, StartMode};
-use quorate_runtime::{BootstrapDirectory, DirectoryError, StartError, read_cluster_id};
+use quorate_runtime::{
+    BootstrapDirectory, DirectoryError, StartError, read_cluster_id, restored_cluster_id,
+};
 use quorate_storage::vfs::Vfs;
 use quorate_types::{NodeId, Rng};
 
 use crate::peers::Peers;
 use crate::state_machine::StateMachine;
+
+const CLOSED: &str = "closed";
 
 /// The directory of node `id`, which is one of `peers`.
 ///
@@ -57,8 +65,20 @@ pub(crate) fn node_directory<'a, S: StateMachine>(
 pub(crate) fn new_cluster_id<S: StateMachine>(rng: &mut Rng, status: &NodeStatus) -> String {
     match &status.state {
         DirectoryState::Restored { backup } => format!("{}.{}~{backup}", S::name(), rng.uuid()),
-        _ => format!("{}.{}", S::name(), rng.uuid()),
+        _ => format!("{}.{}~{CLOSED}", S::name(), rng.uuid()),
     }
+}
+
+/// The `cluster.id` of a directory that is restored from a backup of the deployment `source`.
+pub(crate) fn restored_id<S: StateMachine>(source: &str, checksum: u32) -> String {
+    let mark = if is_closed(source) { format!("{CLOSED}~") } else { String::new() };
+    restored_cluster_id(S::name(), &format!("{mark}{checksum:08x}"))
+}
+
+/// Whether a `cluster.id` has the mark of a closed deployment.
+pub(crate) fn is_closed(cluster_id: &str) -> bool {
+    let (_, deployment) = cluster_id.rsplit_once('.').unwrap_or_default();
+    deployment.split('~').any(|part| part == CLOSED)
 }
 
 /// Whether the directory or the deployment with this `cluster.id` has begun with the backup that

@@ -92,6 +92,7 @@ mod forwarder;
 mod leadership;
 mod listeners;
 mod member;
+mod open_access;
 mod peers;
 mod service;
 mod service_node;

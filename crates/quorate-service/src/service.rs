@@ -18,6 +18,7 @@ use crate::client::{Client, RequestError};
 use crate::completed_requests::ServiceRequestId;
 use crate::leadership::Leadership;
 use crate::listeners;
+use crate::open_access::AccessGuard;
 use crate::state_machine::{FullVersion, StateMachine};
 
 /// How long a read waits until this node has the records that it must contain, unless they are
@@ -79,6 +80,7 @@ pub struct RunningService<S: StateMachine> {
     pub(crate) leadership: Leadership,
     /// For connections of clients.
     pub(crate) client_listener_tls: Option<ServerTls>,
+    pub(crate) access: AccessGuard,
     #[cfg(feature = "http")]
     pub(crate) _http: Option<quorate_runtime::http::HttpServer>,
 }
@@ -201,9 +203,11 @@ impl<S: StateMachine> RunningService<S> {
     /// host, as in `:7001`, the node listens on all interfaces, with IPv4 and IPv6.
     ///
     /// # Errors
-    /// If the address cannot be used.
+    /// If the address cannot be used. An address beyond loopback needs TLS with a client authority,
+    /// or [open access](crate::ServiceSpec::with_open_access).
     pub fn listen(&self, address: &str) -> io::Result<()> {
         let socket = listeners::bind(address)?;
+        self.access.add_listener(socket.local_addr()?, self.client_listener_tls.as_ref())?;
         self.node.listen(ListenerSocket {
             tls: self.client_listener_tls.clone(),
             ..ListenerSocket::plaintext("CLIENTS", socket)

@@ -26,6 +26,7 @@ use crate::client::{Client, MAX_IN_FLIGHT_REQUESTS, connection_config};
 use crate::directory::{new_cluster_id, node_directory};
 use crate::leadership::Leadership;
 use crate::member::NodeConfig;
+use crate::open_access::AccessGuard;
 use crate::peers::{self, PEER_LISTENER_NAME, Peers};
 use crate::service::{CommittedVersion, ConnectionSecurity, RunningService};
 use crate::service_node::ServiceParts;
@@ -49,6 +50,7 @@ pub struct ServiceSpec<S> {
     #[cfg(feature = "http")]
     http_address: Option<String>,
     security: ConnectionSecurity,
+    access: AccessGuard,
 }
 
 impl<S: StateMachine> ServiceSpec<S> {
@@ -70,6 +72,7 @@ impl<S: StateMachine> ServiceSpec<S> {
             #[cfg(feature = "http")]
             http_address: None,
             security: ConnectionSecurity::plaintext(),
+            access: AccessGuard::default(),
         }
     }
 
@@ -104,6 +107,15 @@ impl<S: StateMachine> ServiceSpec<S> {
         ServiceSpec { security: tls.security.clone(), ..self }
     }
 
+    /// Lets the node listen beyond loopback without requiring certificates. Anybody who can connect
+    /// can then read and change the service, so only trusted machines may reach its ports.
+    ///
+    /// Without this call such a node stops, unless its deployment was created by quorate 0.1.
+    pub fn with_open_access(self) -> ServiceSpec<S> {
+        self.access.allow_open_access();
+        self
+    }
+
     /// Starts the node on the current tokio runtime. The call returns without waiting for the other
     /// nodes.
     ///
@@ -116,6 +128,8 @@ impl<S: StateMachine> ServiceSpec<S> {
     /// # Errors
     /// If the peers do not contain this node, if the directory does not fit
     /// ([`DirectoryError`](crate::DirectoryError)), or if files, sockets or threads cannot be used.
+    /// A node beyond loopback that has neither TLS nor [open access](Self::with_open_access) fails
+    /// here, or stops once it knows its deployment.
     ///
     /// # Panics
     /// Outside of a tokio runtime.
@@ -139,6 +153,7 @@ impl<S: StateMachine> ServiceSpec<S> {
         #[cfg(feature = "http")]
         let http = self.http_address.as_deref().map(start_http_server).transpose()?;
         let security = self.security;
+        self.access.add_listener(socket.local_addr()?, security.peer_listener_tls.as_ref())?;
         let mut client_config = connection_config(&security.client_security);
         client_config.socket_address = Some(listeners::local_address(&socket)?);
 
@@ -147,6 +162,9 @@ impl<S: StateMachine> ServiceSpec<S> {
         let directory = node_directory::<S>(Arc::new(OsVfs), path, id, &self.peers, mode)?;
         let cluster_id = |status: &_| new_cluster_id::<S>(&mut rng, status);
         let (files, discovery) = directory.open(LogConfig::default(), cluster_id, clock.now())?;
+        if let Some(bootstrap) = discovery.status().bootstrap() {
+            self.access.enter_deployment(&bootstrap.cluster_id)?;
+        }
         let state = startup::initial_raft_state(&files.recovered_state, None, true)?;
 
         let (publisher, committed) = watch::channel(CommittedVersion::empty());
@@ -160,7 +178,8 @@ impl<S: StateMachine> ServiceSpec<S> {
             dropper: StateDropper::in_background(),
             on_handled: None,
         };
-        let node = ServiceParts { config, state, can_be_joined: mode != StartMode::Standalone }
+        let can_be_joined = mode != StartMode::Standalone;
+        let node = ServiceParts { config, state, can_be_joined, access: self.access.clone() }
             .into_node(discovery, clock.now())
             .map_err(|error| StartError::from_raft_error(path, error))?;
 
@@ -190,6 +209,7 @@ impl<S: StateMachine> ServiceSpec<S> {
             committed_state: committed,
             leadership: Leadership(leadership),
             client_listener_tls: security.client_listener_tls,
+            access: self.access,
             #[cfg(feature = "http")]
             _http: http,
         })

@@ -43,8 +43,8 @@ impl Tls {
         Ok(Tls { key, security })
     }
 
-    /// Accepts only clients with a certificate of this authority, as a PEM text. By default any
-    /// client is accepted.
+    /// Accepts only clients with a certificate of this authority, as a PEM text. A listener for
+    /// clients needs that beyond loopback.
     ///
     /// # Errors
     /// If the text cannot be read or contains no certificate.

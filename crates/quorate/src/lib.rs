@@ -97,15 +97,17 @@
 //! After that, any two of them keep the cluster available. The example needs the feature `tls`.
 //!
 //! ```no_run
+//! use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
 //! use quorate::{ControllerSpec, NodeId, StartMode};
 //!
 //! # async fn run(id: i32, is_first_start: bool) -> Result<(), Box<dyn std::error::Error>> {
 //! let mode = if is_first_start { StartMode::BootstrapOrJoin } else { StartMode::Auto };
-//! let controller = ControllerSpec::new(NodeId(id), "data", "a:9093,b:9093,c:9093")?
+//! let mut spec = ControllerSpec::new(NodeId(id), "data", "a:9093,b:9093,c:9093")?
 //!     .with_start_mode(mode)
-//!     .with_tls_files("controller.pem", "ca.pem")?
-//!     .start()
-//!     .await?;
+//!     .with_tls_files("controller.pem", "ca.pem")?;
+//! let super_users = ["CN=controller", "CN=admin"].map(Principal::user);
+//! spec.config.authorizer = Some(AuthorizerConfig::new(super_users));
+//! let controller = spec.start().await?;
 //!
 //! // The first metadata shows that the cluster exists.
 //! controller.watch().next().await;
@@ -114,7 +116,7 @@
 //! ```
 //!
 //! Add a manager to `config.plugins`, as above. Workers, observers and clients get their
-//! certificates from `ClientSecurity::from_pem`. Pass the result to `with_client_security`, which
+//! certificates from `tls::watch_pem_files`. Pass the result to `with_client_security`, which
 //! every spec and client has. Only the low-level [`client::Client`] takes its
 //! [`connection_config`](ClientSecurity::connection_config) instead.
 //!
@@ -157,9 +159,9 @@ pub mod settings;
 pub mod shards;
 mod stock_logs;
 
-pub use manager_client::{ManagerCallError, ManagerClient};
 #[cfg(feature = "tls")]
 pub use certificates::CertificateError;
+pub use manager_client::{ManagerCallError, ManagerClient};
 pub use nodes::{
     BrokerHandle, BrokerListener, BrokerSpec, ClientConnection, ControllerSpec, FormatOptions,
     ListenerSecurity, ListenerSpec, MetadataUpdate, MetadataWatch, ObserverError, ObserverSpec,

@@ -1,6 +1,5 @@
 //! How a process reaches the controllers, and what they allow it to do.
 
-use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
@@ -8,6 +7,7 @@ use quorate::client::{Client, ConnectionConfig};
 use quorate::metadata::{AclOperation, AclPermission, MetadataImage, PatternType, ResourceType};
 use quorate::protocol::messages::CreateAclsRequest;
 use quorate::protocol::messages::create_acls::AclCreation;
+use quorate::tls::watch_pem_files;
 use quorate::types::ErrorCode;
 use quorate::{ClientSecurity, ObserverSpec};
 
@@ -34,11 +34,7 @@ impl Cluster {
         let Some(directory) = &self.tls else {
             return Ok(ClientSecurity::default());
         };
-        let read = |name: &str| {
-            let path = directory.join(name);
-            fs::read(&path).with_context(|| format!("cannot read {}", path.display()))
-        };
-        Ok(ClientSecurity::from_pem(&read(AUTHORITY_FILE)?, Some(&read(KEY_FILE)?))?)
+        Ok(watch_pem_files(directory.join(AUTHORITY_FILE), Some(&directory.join(KEY_FILE)))?)
     }
 
     pub fn observer(&self) -> anyhow::Result<ObserverSpec> {

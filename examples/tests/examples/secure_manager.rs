@@ -102,7 +102,7 @@ impl Drop for Deployment {
 fn the_guide_has_the_code_of_its_example() {
     let unindent = |code: &str| Vec::from_iter(code.lines().map(str::trim)).join("\n");
     let example = unindent(include_str!("../../secure_manager.rs"));
-    for text in ["ControllerSpec", "ClientSecurity"] {
+    for text in ["ControllerSpec", "let security"] {
         let excerpt = unindent(code_block("rust,ignore", text));
         assert!(example.contains(&excerpt), "change both in the same way:\n{excerpt}");
     }

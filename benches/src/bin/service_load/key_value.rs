@@ -47,6 +47,7 @@ pub struct NodeArgs {
 pub async fn run_node(args: NodeArgs) -> anyhow::Result<()> {
     let service = ServiceSpec::new(KeyValue, NodeId(args.id), args.directory, &args.peers)
         .with_start_mode(quorate_service::StartMode::BootstrapOrJoin)
+        .with_open_access()
         .start()
         .await?;
     Ok(service.serve(&args.listener).await?)

@@ -85,7 +85,8 @@ async fn run_role(role: Role) -> anyhow::Result<()> {
     match role {
         Role::Controller { id, directory, controllers, session_ms, bind } => {
             let mut spec = ControllerSpec::new(NodeId(id), directory, &controllers)?
-                .with_start_mode(quorate::StartMode::BootstrapOrJoin);
+                .with_start_mode(quorate::StartMode::BootstrapOrJoin)
+                .with_open_access();
             if let Some(address) = bind {
                 spec = spec.with_socket(TcpListener::bind(address)?);
             }

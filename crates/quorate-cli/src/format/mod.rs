@@ -23,6 +23,7 @@ use quorate_node::io::Address;
 use quorate_runtime::{Clock, os_seeded_rng};
 
 use crate::output;
+use crate::password::PasswordReader;
 use crate::settings_source::load_settings;
 
 const ELR_FEATURE: &str = "eligible.leader.replicas.version";
@@ -61,7 +62,10 @@ pub struct Format {
     /// The initial level of a feature; can be repeated.
     #[arg(short, long, value_name = "NAME=LEVEL", action = ArgAction::Append)]
     feature: Vec<String>,
-    /// A SCRAM credential, such as SCRAM-SHA-256=[name=alice,password=secret]; can be repeated.
+    /// A SCRAM credential, such as SCRAM-SHA-512=[name=alice]; can be repeated.
+    ///
+    /// The command asks for the password, or reads it as one line from the standard input. Kafka's
+    /// field `password=` works too, but every user of the machine can read it.
     #[arg(short = 'S', long, value_name = "SPEC", action = ArgAction::Append)]
     add_scram: Vec<String>,
     /// Skip directories that are already formatted.
@@ -87,10 +91,11 @@ impl Format {
         let version = self.metadata_version()?;
         let is_dynamic = node.quorum.static_voters.is_none();
         let features = feature_levels(version, &parse_feature_levels(&self.feature)?, is_dynamic)?;
-        let records = scram::scram_records(&self.add_scram, version)?;
 
         let unformatted = self.unformatted_directories(&node)?;
         if unformatted.is_empty() {
+            // A start script runs this command each time, and then nobody may be asked.
+            scram::scram_records(&self.add_scram, version, |_| Ok("unused".to_owned()))?;
             output::print_line(format_args!("All of the log directories are already formatted."));
             return Ok(true);
         }
@@ -104,6 +109,16 @@ impl Format {
                  data; set log.dirs to a directory on a persistent disk"
             );
         }
+
+        // Other directories may replace a disk in an older cluster, which may stay open.
+        if voters.is_some() && unformatted.contains(&&*node.metadata_log_dir) {
+            settings.check_open_access()?;
+        }
+
+        // This comes last, because it may ask for passwords.
+        let mut passwords = PasswordReader::default();
+        let records = scram::scram_records(&self.add_scram, version, |user| passwords.read(user))?;
+        passwords.finish()?;
 
         for dir in unformatted {
             let is_metadata = *dir == node.metadata_log_dir;

@@ -14,10 +14,12 @@ use quorate_runtime::os_seeded_rng;
 pub const DEFAULT_ITERATIONS: i32 = 4096;
 const ALLOWED_ITERATIONS: std::ops::RangeInclusive<i32> = 4096..=16_384;
 
-/// The records for the given credentials, in the given order.
+/// The records for the given credentials, in the given order. `read_password` provides the
+/// password of a user whose credential has none.
 pub fn scram_records(
     given: &[String],
     version: MetadataVersion,
+    mut read_password: impl FnMut(&str) -> anyhow::Result<String>,
 ) -> anyhow::Result<Vec<VersionedRecord>> {
     if !given.is_empty() && !version.has_scram() {
         bail!("SCRAM is only supported in metadata.version {} or later", MetadataVersion::V3_5_IV2);
@@ -27,8 +29,8 @@ pub fn scram_records(
         .map(|text| {
             // The error message must not contain the password.
             let name = text.split('=').next().unwrap_or_default();
-            let data =
-                parse_scram_credential(text).with_context(|| format!("--add-scram {name}=…"))?;
+            let data = parse_scram_credential(text, &mut read_password)
+                .with_context(|| format!("--add-scram {name}=…"))?;
             Ok(VersionedRecord { version: 0, data: data.into() })
         })
         .collect()
@@ -48,7 +50,10 @@ pub fn parse_mechanism(name: &str) -> anyhow::Result<ScramHash> {
     }
 }
 
-fn parse_scram_credential(text: &str) -> anyhow::Result<UserScramCredentialRecord> {
+fn parse_scram_credential(
+    text: &str,
+    mut read_password: impl FnMut(&str) -> anyhow::Result<String>,
+) -> anyhow::Result<UserScramCredentialRecord> {
     let (name, fields) =
         text.split_once('=').context("expected MECHANISM=[name=USER,password=PASSWORD]")?;
     let hash = parse_mechanism(name)?;
@@ -69,10 +74,16 @@ fn parse_scram_credential(text: &str) -> anyhow::Result<UserScramCredentialRecor
         .map(|text| decode_base64(text).context("salt must be base64"))
         .transpose()?;
 
+    let given = (fields.remove("password"), fields.remove("saltedpassword"));
+    if let Some(unknown) = fields.keys().next() {
+        bail!("unknown field {unknown}");
+    }
+
     // Like Kafka, this ignores `saltedpassword` if there is a `password`.
-    let (salt, salted) = match (fields.remove("password"), fields.remove("saltedpassword")) {
+    let (salt, salted) = match given {
         (Some(""), _) | (None, Some("")) => bail!("the password must not be empty"),
-        (Some(password), _) => {
+        (password @ Some(_), _) | (password @ None, None) => {
+            let password = password.map_or_else(|| read_password(user), |text| Ok(text.into()))?;
             let salt = salt.unwrap_or_else(random_salt);
             let salted = hash.pbkdf2(password.as_bytes(), &salt, iterations);
             (salt, salted)
@@ -81,12 +92,7 @@ fn parse_scram_credential(text: &str) -> anyhow::Result<UserScramCredentialRecor
             salt.context("saltedpassword requires salt")?,
             decode_base64(salted).context("saltedpassword must be base64")?,
         ),
-        (None, None) => bail!("password or saltedpassword is missing"),
     };
-
-    if let Some(unknown) = fields.keys().next() {
-        bail!("unknown field {unknown}");
-    }
 
     let credential = hash.credential_from_salted_password(&salted, &salt, iterations);
     Ok(UserScramCredentialRecord::new(user, hash.into(), &credential))
@@ -102,7 +108,7 @@ fn split_fields(fields: &str) -> anyhow::Result<BTreeMap<&str, &str>> {
 
         // Kafka takes the last one, so there the password `x,name=admin` sets that of admin.
         if by_name.insert(name, quoted.unwrap_or(value)).is_some() {
-            bail!("a field is given twice; for a password with a comma, use `quorate users set`");
+            bail!("a field is given twice; for a password with a comma, omit the field `password`");
         }
     }
     Ok(by_name)
@@ -130,6 +136,14 @@ mod tests {
     use base64::engine::general_purpose::STANDARD;
 
     use super::*;
+
+    fn parse_scram_credential(text: &str) -> anyhow::Result<UserScramCredentialRecord> {
+        super::parse_scram_credential(text, no_password)
+    }
+
+    fn no_password(_user: &str) -> anyhow::Result<String> {
+        bail!("no input")
+    }
 
     #[test]
     fn a_password_cannot_name_another_user() {
@@ -197,11 +211,15 @@ mod tests {
             "SCRAM-SHA-256=[name=a,,password=secret]",
             "SCRAM-SHA-256=[name=a,password=,saltedpassword=c2VjcmV0,salt=N3E=]",
         ] {
-            let error = scram_records(&[text.to_owned()], MetadataVersion::LATEST).unwrap_err();
+            let error = scram_records(&[text.to_owned()], MetadataVersion::LATEST, no_password)
+                .unwrap_err();
             assert!(!format!("{error:#}").contains("secret"), "{error:#}");
         }
-        let old =
-            scram_records(&["SCRAM-SHA-256=[name=a,password=b]".to_owned()], MetadataVersion(10));
+        let old = scram_records(
+            &["SCRAM-SHA-256=[name=a,password=b]".to_owned()],
+            MetadataVersion(10),
+            no_password,
+        );
         assert!(old.is_err());
     }
 }

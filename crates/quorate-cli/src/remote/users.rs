@@ -1,7 +1,5 @@
 //! `quorate users`: sets and deletes SCRAM credentials in a running cluster.
 
-use std::io::{self, IsTerminal, Read};
-
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use quorate::protocol::messages::AlterUserScramCredentialsRequest;
@@ -14,11 +12,9 @@ use quorate::types::{ErrorCode, ScramMechanism};
 use super::{ClientArgs, NO_RESULT, check_error, first_retriable_error};
 use crate::format::scram::{DEFAULT_ITERATIONS, check_iterations, parse_mechanism, random_salt};
 use crate::output;
+use crate::password::PasswordReader;
 
 const ALL_HASHES: [ScramHash; 2] = [ScramHash::Sha256, ScramHash::Sha512];
-
-/// A longer input is a file that was passed by mistake.
-const MAX_PASSWORD_BYTES: u64 = 4096;
 
 /// Set and delete the passwords of SCRAM users.
 ///
@@ -90,7 +86,9 @@ fn set_password(
         );
     }
     check_iterations(iterations)?;
-    let password = read_password(name)?;
+    let mut passwords = PasswordReader::default();
+    let password = passwords.read(name)?;
+    passwords.finish()?;
 
     let salt = random_salt();
     let upsertion = ScramCredentialUpsertion {
@@ -115,36 +113,6 @@ fn set_password(
         ));
     }
     Ok(())
-}
-
-/// Every user of the machine can read a process's arguments, so the password is never one.
-fn read_password(name: &str) -> anyhow::Result<String> {
-    let password =
-        if io::stdin().is_terminal() { prompt_for_password(name)? } else { read_line()? };
-    if password.is_empty() {
-        bail!("the password must not be empty");
-    }
-    Ok(password)
-}
-
-fn prompt_for_password(name: &str) -> anyhow::Result<String> {
-    let prompt =
-        |text: String| rpassword::prompt_password(text).context("cannot read the password");
-    let password = prompt(format!("New password of {}: ", output::escape_invisible(name)))?;
-    if !password.is_empty() && prompt("Repeat the password: ".to_owned())? != password {
-        bail!("the two passwords differ");
-    }
-    Ok(password)
-}
-
-/// The standard input without its line ending. Spaces are part of the password.
-fn read_line() -> anyhow::Result<String> {
-    let input = io::read_to_string(io::stdin().take(MAX_PASSWORD_BYTES + 1))
-        .context("cannot read the password from the standard input")?;
-    if input.len() as u64 > MAX_PASSWORD_BYTES || input.lines().count() > 1 {
-        bail!("the password must be one line of less than {MAX_PASSWORD_BYTES} bytes");
-    }
-    Ok(input.lines().next().unwrap_or_default().to_owned())
 }
 
 fn delete_passwords(

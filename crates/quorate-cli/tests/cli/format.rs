@@ -251,3 +251,62 @@ fn a_file_without_a_log_directory_is_refused() {
         assert!(text.contains("set log.dirs"), "{text}");
     }
 }
+
+#[test]
+fn an_open_listener_is_refused_only_for_a_new_quorum() {
+    let open = format!("{DYNAMIC_QUORUM}\nlisteners=CONTROLLER://:29091");
+    let authorizer =
+        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+    for (setting, options, is_refused) in [
+        ("", &["--standalone"][..], true),
+        ("", &["--initial-controllers", VOTERS], true),
+        ("", &["--no-initial-controllers"], false),
+        ("quorate.open.access=true", &["--standalone"], false),
+        (authorizer, &["--standalone"], false),
+        ("super.users=User:admin", &["--standalone"], false),
+    ] {
+        let directory = directory_with_config(&format!("{open}\n{setting}"));
+        let (code, text) = run_format(directory.path(), options);
+        assert_eq!(text.contains("quorate.open.access=true"), is_refused, "{text}");
+        assert_eq!(
+            (code == Some(0), directory.path().join("one").exists()),
+            (!is_refused, !is_refused)
+        );
+
+        // The start script of an existing cluster keeps working.
+        if !is_refused {
+            let file = directory.path().join("c.properties");
+            fs::write(&file, fs::read_to_string(&file).unwrap().replace(setting, "")).unwrap();
+            assert_eq!(
+                run_format(directory.path(), &["--standalone", "--ignore-formatted"]).0,
+                Some(0)
+            );
+            assert!(
+                run_quorate(directory.path(), &["info", "-c", "c.properties"]).status.success()
+            );
+        }
+    }
+}
+
+#[test]
+fn a_password_on_the_standard_input_gives_the_same_credential() {
+    let dumps = [[",password=alice secret", ",password=other"], ["", ""]].map(|[first, second]| {
+        let directory = directory_with_config(DYNAMIC_QUORUM);
+        let input = directory.path().join("password");
+        fs::write(&input, "alice secret\r\nother\n").unwrap();
+
+        let alice = format!("SCRAM-SHA-256=[name=alice,salt=c2FsdA=={first}]");
+        let bob = format!("SCRAM-SHA-256=[name=bob,salt=c2FsdA=={second}]");
+        let mut format = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"));
+        format.args(["format", "-c", "c.properties", "-t", CLUSTER_ID, "-s", "-g"]);
+        format.args(["-S", &alice, "-S", &bob]);
+        format.current_dir(directory.path()).stdin(fs::File::open(input).unwrap());
+        assert!(format.output().unwrap().status.success());
+
+        // A later run of a start script has no input.
+        assert!(format.stdin(std::process::Stdio::null()).output().unwrap().status.success());
+        dump_without_times(&directory.path().join("one"), "bootstrap.checkpoint")
+    });
+    assert_eq!(dumps[0], dumps[1]);
+    assert!(dumps[0].iter().any(|line| line.contains("alice")));
+}

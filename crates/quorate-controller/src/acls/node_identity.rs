@@ -11,14 +11,15 @@
 //! | neither | either topic, because a node fetches before it registers |
 //!
 //! A registration also needs the permission for the role that it requests. A worker with a listener
-//! needs CLUSTER_ACTION, because brokers would send Kafka's clients to that listener.
+//! needs CLUSTER_ACTION, because brokers would send Kafka's clients to that listener. So does a
+//! broker with a new listener, if other brokers use SASL.
 
-use quorate_metadata::MetadataImage;
 use quorate_metadata::authorizer::{
     BROKER_RESOURCE_PREFIX, ClientAuthorizer, WORKER_RESOURCE_PREFIX,
 };
+use quorate_metadata::{BrokerRegistration, MetadataImage};
 use quorate_protocol::extensions::{Extension, WorkerRegistration};
-use quorate_protocol::messages::Request;
+use quorate_protocol::messages::{BrokerRegistrationRequest, Request};
 use quorate_types::NodeId;
 
 /// Why a client may not speak for a node. The text names the missing permission.
@@ -56,6 +57,7 @@ pub fn check_node_request(
             let reason = "a worker with a listener requires CLUSTER_ACTION on the cluster";
             return Err(NodeDenial(reason.to_owned()));
         }
+        check_new_listeners(image, id, registration)?;
     }
     check_node_identity(authorizer, image, id)
 }
@@ -83,6 +85,37 @@ pub fn check_node_identity(
         "it requires CLUSTER_ACTION on the cluster, or WRITE on the topic \
          {WORKER_RESOURCE_PREFIX}{id} or {BROKER_RESOURCE_PREFIX}{id}"
     )))
+}
+
+/// Followers log in at the listener of their leader, so that leader would learn their passwords. A
+/// node may keep the listeners that it has registered, or an upgrade would stop that node.
+fn check_new_listeners(
+    image: &MetadataImage,
+    id: NodeId,
+    registration: &BrokerRegistrationRequest,
+) -> Result<(), NodeDenial> {
+    let known = image.broker(id).map_or(&[][..], |broker| &broker.endpoints);
+    let has_new_listener = registration.listeners.iter().any(|listener| {
+        !known.iter().any(|endpoint| {
+            *endpoint.name == *listener.name
+                && endpoint.security_protocol.0 == listener.security_protocol
+        })
+    });
+    if !has_new_listener {
+        return Ok(());
+    }
+
+    let has_sasl = |broker: &&BrokerRegistration| {
+        broker.endpoints.iter().any(|endpoint| endpoint.security_protocol.has_sasl())
+    };
+    match image.brokers().find(has_sasl) {
+        Some(other) => Err(NodeDenial(format!(
+            "broker {} has a SASL listener, so a new Kafka listener requires CLUSTER_ACTION \
+             on the cluster",
+            other.id
+        ))),
+        None => Ok(()),
+    }
 }
 
 fn check_role(

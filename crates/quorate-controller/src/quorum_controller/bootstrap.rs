@@ -7,6 +7,7 @@
 //! | a metadata.version, an open transaction | AbortTransaction |
 
 use quorate_engine::EarlyReturn;
+use quorate_metadata::__private::safe_defaults_record;
 use quorate_metadata::{Features, MetadataVersion};
 use quorate_protocol::records::{
     AbortTransactionRecord, BeginTransactionRecord, EndTransactionRecord,
@@ -42,6 +43,12 @@ pub(crate) fn push_bootstrap_records(
 
     let defaults = features::bootstrap_records(MetadataVersion::DEFAULT);
     let bootstrap = config.bootstrap_records.as_ref().unwrap_or(&defaults);
+    if let Some(reason) = &controller.bootstrap_refusal
+        && bootstrap.contains(&safe_defaults_record())
+    {
+        return Err(proposal.abandon(reason));
+    }
+
     let level = |feature| features::bootstrap_feature_level(bootstrap, feature);
     let version = level(MetadataVersion::FEATURE).and_then(MetadataVersion::from_level);
 

@@ -37,6 +37,7 @@ use crate::configuration::TopicConfigResolver;
 use crate::plugins::timer::{Clock, Operation, PluginTime, PluginTimer, TimedPlacer};
 use crate::replication::ReplicationControlManager;
 use crate::replication::log_reads::LogReader;
+use crate::replication::reported_logs::TrustedBroker;
 use crate::{
     ApiError, ControllerCommand, ControllerConfig, ControllerContext, ControllerSoftState,
     ControllerTask, ManagerState, RequestContext, TopicRules,
@@ -106,6 +107,13 @@ pub struct QuorumController {
     pub(crate) running_plans: Arc<()>,
     min_isr_warning: Once,
     log_reader: Option<LogReader>,
+    /// Why this controller must not create a cluster with safe defaults.
+    bootstrap_refusal: Option<String>,
+}
+
+/// Makes a controller fail with this reason instead of creating a cluster with safe defaults.
+pub fn with_bootstrap_refusal(controller: QuorumController, reason: String) -> QuorumController {
+    QuorumController { bootstrap_refusal: Some(reason), ..controller }
 }
 
 /// Lets the elections of a controller compare the logs of stock brokers.
@@ -136,6 +144,7 @@ impl QuorumController {
             running_plans,
             min_isr_warning: Once::new(),
             log_reader: None,
+            bootstrap_refusal: None,
         }
     }
 
@@ -146,7 +155,11 @@ impl QuorumController {
     pub fn with_clock(self, clock: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
         let timed =
             QuorumController::from_parts(self.cluster_id, self.config, Some(Arc::new(clock)));
-        QuorumController { log_reader: self.log_reader, ..timed }
+        QuorumController {
+            log_reader: self.log_reader,
+            bootstrap_refusal: self.bootstrap_refusal,
+            ..timed
+        }
     }
 
     /// The [measured](Self::with_clock) times of the plugins that have run, by name: `placer`,
@@ -387,23 +400,37 @@ impl CommandHandler for QuorumController {
         }
 
         // A data node may register any address, so only a broker with the permission of a stock
-        // broker is trusted with a login. Only our own lifecycle asks for its session, and such a
-        // broker may serve any protocol.
+        // broker is trusted with a login.
         if let Request::BrokerHeartbeat(heartbeat) = &command.request
-            && self.log_reader.is_some()
             && let Some(broker) = proposal.state().broker(NodeId(heartbeat.broker_id))
             && broker.epoch.0 == heartbeat.broker_epoch
+            && broker.worker.is_none()
         {
             let id = broker.id;
-            let is_readable = !broker.endpoints.is_empty()
-                && BrokerSession::find_in(&heartbeat.unknown_tags).is_none()
+            let is_trusted = !broker.endpoints.is_empty()
                 && authorizer.allows_cluster(AclOperation::CLUSTER_ACTION);
-            proposal.soft_state_mut().managers.reported_logs.set_readable(id, is_readable);
+
+            // Only our own lifecycle asks for its session, and such a broker may serve any protocol.
+            let is_readable = self.log_reader.is_some()
+                && BrokerSession::find_in(&heartbeat.unknown_tags).is_none();
+            let logs = &mut proposal.soft_state_mut().managers.reported_logs;
+            logs.set_trust(id, is_trusted.then_some(TrustedBroker { is_readable }));
         }
 
         let handle = || dispatch::handle_request(self, proposal, command, &authorizer);
-        self.timer
-            .time_request(Operation::Request(command.request.key(), &context.principal), handle)
+        let operation = Operation::Request(command.request.key(), &context.principal);
+        let mut response = self.timer.time_request(operation, handle)?;
+
+        // The tool logs in at these listeners.
+        if let Response::DescribeOfflinePartitions(offline) = &mut response
+            && self.config.has_authorizer()
+        {
+            let logs = &proposal.soft_state().managers.reported_logs;
+            for broker in &mut offline.brokers {
+                broker.listeners.retain(|_| logs.is_trusted(NodeId(broker.broker_id)));
+            }
+        }
+        Ok(response)
     }
 
     fn ordering_key(command: &ControllerCommand) -> Option<u64> {
@@ -518,7 +545,11 @@ impl Clone for QuorumController {
         let clock = self.timer.clock.clone();
         let clone =
             QuorumController::from_parts(self.cluster_id.clone(), self.config.clone(), clock);
-        QuorumController { log_reader: self.log_reader.clone(), ..clone }
+        QuorumController {
+            log_reader: self.log_reader.clone(),
+            bootstrap_refusal: self.bootstrap_refusal.clone(),
+            ..clone
+        }
     }
 }
 

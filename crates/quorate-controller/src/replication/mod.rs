@@ -63,7 +63,7 @@ mod multi_step_requests;
 mod offline_partitions;
 mod reassign;
 pub(crate) mod replica_assignment;
-mod reported_logs;
+pub(crate) mod reported_logs;
 #[cfg(test)]
 mod tests;
 mod topics;

@@ -1,7 +1,7 @@
 //! What the active controller knows of the logs of leaderless partitions, and of the brokers that
 //! hold them. The [unclean recovery](super::unclean_recovery) decides with this knowledge.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_metadata::__private::SelectionPosition;
@@ -32,12 +32,18 @@ pub(crate) struct ReportedLogs {
     /// Where the next periodic check of the leaderless partitions continues, if a check is due.
     pub(super) next_check: Option<SelectionPosition>,
     last_silence_check: MonoTime,
-    /// The brokers whose logs this controller could [read](super::log_reads), if they report none.
-    readable: BTreeSet<NodeId>,
+    trusted: BTreeMap<NodeId, TrustedBroker>,
     /// The brokers whose last read has failed.
     pub(super) read_failures: BTreeMap<NodeId, ReadFailure>,
     /// Whether an election may need a log that has not been requested yet.
     pub(super) may_want_reads: bool,
+}
+
+/// A broker at whose listeners tools and the controller may log in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct TrustedBroker {
+    /// Whether this controller could [read](super::log_reads) its logs, if it reports none.
+    pub(crate) is_readable: bool,
 }
 
 /// The latest process of a broker.
@@ -85,7 +91,7 @@ impl ReportedLogs {
             partitions: BTreeMap::new(),
             next_check: None,
             last_silence_check: now,
-            readable: BTreeSet::new(),
+            trusted: BTreeMap::new(),
             read_failures: BTreeMap::new(),
             may_want_reads: false,
         }
@@ -96,22 +102,25 @@ impl ReportedLogs {
     }
 
     /// Call this before the broker's heartbeat is handled, which may hold elections.
-    pub(crate) fn set_readable(&mut self, broker: NodeId, is_readable: bool) {
-        if is_readable {
-            self.readable.insert(broker);
-        } else {
-            self.readable.remove(&broker);
-        }
+    pub(crate) fn set_trust(&mut self, broker: NodeId, trust: Option<TrustedBroker>) {
+        match trust {
+            Some(trust) => self.trusted.insert(broker, trust),
+            None => self.trusted.remove(&broker),
+        };
+    }
+
+    pub(crate) fn is_trusted(&self, broker: NodeId) -> bool {
+        self.trusted.contains_key(&broker)
     }
 
     /// Whether the broker reports no logs, and this controller reads them instead.
     pub(super) fn is_stock(&self, broker: NodeId) -> bool {
-        self.readable.contains(&broker)
+        self.trusted.get(&broker).is_some_and(|trusted| trusted.is_readable)
             && self.brokers.get(&broker).is_some_and(|known| !known.can_report)
     }
 
     pub(super) fn stock_brokers(&self) -> impl Iterator<Item = NodeId> {
-        self.readable.iter().copied().filter(|broker| self.is_stock(*broker))
+        self.trusted.keys().copied().filter(|broker| self.is_stock(*broker))
     }
 
     pub(super) fn record_read_failure(&mut self, now: MonoTime, broker: NodeId, error: String) {
@@ -252,7 +261,7 @@ impl ReportedLogs {
                 self.brokers.retain(|_, broker| now.since(broker.last_contact) < BROKER_RETENTION);
 
                 // A stock broker that counted as unreadable would end the comparison of the logs.
-                self.readable.retain(|id| self.brokers.contains_key(id));
+                self.trusted.retain(|id, _| self.brokers.contains_key(id));
             }
 
             _ => {}

@@ -10,8 +10,14 @@ use quorate_controller::__private::{
 };
 use quorate_controller::QuorumController;
 use quorate_metadata::__private::safe_defaults_record;
-use quorate_metadata::PartitionId;
+use quorate_metadata::authorizer::{AuthorizerConfig, Principal};
+use quorate_metadata::{AclOperation, AclPermission, PartitionId, PatternType, ResourceType};
 use quorate_protocol::extensions::{BrokerSession, Extension};
+use quorate_protocol::messages::create_acls::AclCreation;
+use quorate_protocol::messages::{
+    CreateAclsRequest, CreateAclsResponse, DescribeOfflinePartitionsRequest,
+    DescribeOfflinePartitionsResponse,
+};
 use quorate_types::{ErrorCode, LeaderEpoch, Offset, TopicId};
 
 use crate::alter_partition::assign_directory;
@@ -288,4 +294,37 @@ fn thousands_of_logs_take_few_reads() {
     }
     assert_eq!(outage.cluster.image().topics().leaderless_count(), 0);
     assert!(outage.disks.lock().unwrap().read_count <= 3 * 6);
+}
+
+#[test]
+fn tools_learn_only_the_listeners_of_brokers_with_cluster_action() {
+    let authorizer = AuthorizerConfig::new([Principal::user("ANONYMOUS")]);
+    let mut cluster = TestController::with_config(|config| config.authorizer = Some(authorizer));
+    let acl = AclCreation {
+        principal: "User:data".into(),
+        host: "*".into(),
+        permission_type: AclPermission::ALLOW.0,
+        operation: AclOperation::WRITE.0,
+        resource_type: ResourceType::TOPIC.0,
+        resource_pattern_type: PatternType::LITERAL.0,
+        resource_name: "quorate:broker:3".into(),
+        ..Default::default()
+    };
+    let _: CreateAclsResponse =
+        cluster.send_request(CreateAclsRequest { creations: vec![acl], ..Default::default() });
+    cluster.start_brokers(3);
+    cluster.create_topic_with_configs("t", &[&[1, 2, 3]], &[("min.insync.replicas", "1")]);
+    [3, 2, 1].into_iter().for_each(|broker| cluster.fence_broker(broker));
+
+    cluster.unfence_broker(2);
+    cluster.as_user("data", |cluster| {
+        // The server checks the permission of a data node.
+        cluster.request_context.is_api_authorized = true;
+        cluster.unfence_broker(3);
+        cluster.request_context.is_api_authorized = false;
+    });
+    let response: DescribeOfflinePartitionsResponse =
+        cluster.send_request(DescribeOfflinePartitionsRequest::default());
+    let brokers = response.brokers.iter().map(|broker| (broker.broker_id, broker.listeners.len()));
+    assert_eq!(Vec::from_iter(brokers), [(2, 1), (3, 0)]);
 }

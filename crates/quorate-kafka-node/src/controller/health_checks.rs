@@ -34,6 +34,7 @@ use quorate_raft::ReadId;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Offset, ReplicaKey, Uuid};
 
 use super::metrics::node_metrics;
+use super::open_access::OpenListeners;
 use super::published_state::{ControllerView, PublishedState};
 use super::split_brain::SplitBrainDetector;
 use crate::codec::KafkaCodec;
@@ -63,6 +64,7 @@ type CertificateSource = Box<dyn Fn() -> CertificateStatus + Send>;
 #[derive(Default)]
 pub(super) struct HealthChecks {
     pub(super) certificates: Option<CertificateSource>,
+    pub(super) open_listeners: Option<OpenListeners>,
     /// In the order of their arrival.
     pending: Vec<HealthCheck>,
     confirmed_read: ReadId,
@@ -210,11 +212,13 @@ impl HealthChecks {
             && let HealthCheck { to, request, context, stage: Stage::Scanning(scan) } =
                 self.pending.remove(oldest)
         {
-            let report = HealthReport {
+            let mut report = HealthReport {
                 metadata_end: scan.end.0,
                 metadata: node.finish_scan(now, *scan, &request, &context),
                 ..node.health_report(now, &request, &context, self.certificate_status())
             };
+            let open = self.open_listeners.iter().filter(|_| request.without().is_none());
+            report.metadata.notes.extend(open.map(OpenListeners::note));
             node.send_health_report(now, &to, &report);
         }
     }

@@ -17,6 +17,7 @@ mod health_checks;
 mod kraft_version;
 mod metrics;
 mod node_permissions;
+mod open_access;
 mod pending_requests;
 mod published_state;
 mod reachability;
@@ -55,6 +56,7 @@ use self::event_queue::EventQueue;
 use self::health_checks::{CheckedNode, HealthChecks};
 use self::kraft_version::KRaftVersionUpgrades;
 use self::metrics::{controller_metrics, node_metrics};
+pub use self::open_access::OpenListeners;
 use self::pending_requests::PendingRequests;
 use self::published_state::{ControllerView, PublishedState};
 use self::reachability::WorkerReachability;
@@ -189,6 +191,12 @@ impl ControllerNode {
     /// reports. It is called on the event loop and must not block.
     pub fn set_certificates(&mut self, source: impl Fn() -> CertificateStatus + Send + 'static) {
         self.health_checks.certificates = Some(Box::new(source));
+    }
+
+    /// Applies the [rules for open listeners](OpenListeners). Call it before the first round.
+    pub fn set_open_listeners(&mut self, listeners: OpenListeners) {
+        self.replica.quorum.pause_joining(true);
+        self.health_checks.open_listeners = Some(listeners);
     }
 
     /// The quorum, for inspection.
@@ -374,6 +382,13 @@ impl ControllerNode {
         // A new log has only the records of Raft at first. Kafka publishes nothing then either.
         if !image.features().has_metadata_version() {
             return;
+        }
+
+        if let Some(open) = &self.health_checks.open_listeners {
+            if image.has_safe_defaults() {
+                return self.stop_with_fault(NodeFailure::InvalidConfig(open.refusal()));
+            }
+            self.replica.quorum.pause_joining(false);
         }
 
         let delta = self.published.publish(now.mono, image, end);

@@ -10,7 +10,7 @@ use quorate_protocol::codec::RawTaggedField;
 use quorate_protocol::extensions::{DiskReport, Extension, LogReports, WorkerRegistration};
 use quorate_protocol::messages::create_acls::AclCreation;
 use quorate_protocol::messages::*;
-use quorate_types::{ErrorCode, NodeId, Uuid};
+use quorate_types::{ErrorCode, NodeId, SecurityProtocol, Uuid};
 
 use crate::authorization::{
     acl, cluster_requests, create_acls, envelope, error_codes, set_authorizer,
@@ -234,6 +234,50 @@ fn the_permission_of_a_worker_registers_neither_a_broker_nor_a_listener() {
         assert_eq!(register(&mut cluster, listening.clone()), [DENIED]);
         assert_eq!(register(&mut cluster, as_worker.clone()), [ErrorCode::None]);
     }
+}
+
+fn with_listener(
+    cluster: &TestCluster,
+    id: NodeId,
+    protocol: SecurityProtocol,
+) -> BrokerRegistrationRequest {
+    let listener = controller_registration::Listener {
+        name: "CLIENTS".into(),
+        host: "elsewhere".into(),
+        port: 9092,
+        security_protocol: protocol.0,
+        ..Default::default()
+    };
+    let log_dirs = vec![Uuid::from_bytes([id.0 as u8; 16])];
+    BrokerRegistrationRequest {
+        listeners: vec![listener],
+        log_dirs,
+        ..registration(cluster, id, false)
+    }
+}
+
+#[test]
+fn a_data_node_registers_no_new_listener_beside_a_broker_with_sasl() {
+    let [earlier, later, stock] = [7, 8, 9].map(NodeId);
+    let mut cluster = cluster_with_shards([earlier, later, stock].map(broker_acl).to_vec());
+    let protocol = SecurityProtocol::SASL_PLAINTEXT;
+    let of_earlier = with_listener(&cluster, earlier, SecurityProtocol::PLAINTEXT);
+    for request in [of_earlier.clone(), with_listener(&cluster, stock, protocol), of_earlier] {
+        assert_eq!(register(&mut cluster, request), [ErrorCode::None]);
+    }
+
+    let with_other_protocol = with_listener(&cluster, earlier, protocol);
+    assert_eq!(register(&mut cluster, with_other_protocol), [DENIED]);
+
+    let (listening, silent) =
+        (with_listener(&cluster, later, protocol), registration(&cluster, later, false));
+    assert_eq!(register(&mut cluster, listening.clone()), [DENIED]);
+    let log_dirs = listening.log_dirs.clone();
+    assert_eq!(
+        register(&mut cluster, BrokerRegistrationRequest { log_dirs, ..silent }),
+        [ErrorCode::None]
+    );
+    assert_eq!(register(&mut cluster, listening), [DENIED]);
 }
 
 #[test]

@@ -508,6 +508,11 @@ impl Quorum {
         self.local.registered_endpoints = endpoints;
     }
 
+    /// See [`Raft::pause_joining`](quorate_raft::Raft::pause_joining).
+    pub fn pause_joining(&mut self, is_paused: bool) {
+        self.local.raft.pause_joining(is_paused);
+    }
+
     /// Names this node in the client id of its requests, as a replica with that id would. Call it
     /// before the first request.
     pub fn set_client_node(&mut self, node: NodeId) {

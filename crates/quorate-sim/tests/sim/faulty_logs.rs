@@ -125,7 +125,11 @@ fn log_path(id: PartitionId, directory: &ReplicaDirectory) -> PathBuf {
 
 fn parse_name(name: &str) -> Option<PartitionId> {
     let name = name.strip_suffix(".log")?;
-    let parts = if MISTAKE.get() == SplitsAtFirstDash { name.split_once('-') } else { name.rsplit_once('-') };
+    let parts = if MISTAKE.get() == SplitsAtFirstDash {
+        name.split_once('-')
+    } else {
+        name.rsplit_once('-')
+    };
     let (topic, index) = parts?;
     Some(PartitionId::new(TopicId(topic.parse().ok()?), index.parse().ok()?))
 }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use quorate_types::NodeId;
 
@@ -445,11 +446,13 @@ fn a_reload_keeps_the_mapping_rules() {
 }
 
 #[test]
+#[allow(clippy::disallowed_methods)] // The threads that watch the files use the real clock.
 fn clients_reload_their_files_and_keep_their_subject() {
     let fixture = WatchedStores::new();
     fixture.write("key.pem", &pem("server.pem"));
     fixture.write("ca.pem", &pem("ca.pem"));
-    let properties = format!("security.protocol=SSL\nssl.keystore.type=PEM\nssl.truststore.type=PEM\n{FILES}");
+    let properties =
+        format!("security.protocol=SSL\nssl.keystore.type=PEM\nssl.truststore.type=PEM\n{FILES}");
     fixture.write("client", &properties.replace("DIR", fixture.directory.path().to_str().unwrap()));
     let clients = [
         watch_pem_files(fixture.path("ca.pem"), Some(&fixture.path("key.pem"))).unwrap(),
@@ -460,10 +463,10 @@ fn clients_reload_their_files_and_keep_their_subject() {
 
     fixture.write("key.pem", &pem("new-authority.pem"));
     fixture.write("ca.pem", &pem("new-ca.pem"));
-    for loaded in &loaded {
-        quorate_test_support::wait_until("a reload", || {
-            loaded.current().iter().all(|certificate| !before.contains(certificate))
-        });
+    let deadline = Instant::now() + quorate_test_support::TIMEOUT;
+    while loaded.iter().flat_map(LoadedCertificates::current).any(|old| before.contains(&old)) {
+        assert!(Instant::now() < deadline, "no reload");
+        thread::sleep(Duration::from_millis(50));
     }
 
     let mut other = WatchedStores::new();

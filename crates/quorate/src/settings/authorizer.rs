@@ -3,12 +3,15 @@
 use std::collections::BTreeSet;
 
 use quorate_config::java;
+use quorate_kafka_node::controller::OpenListeners;
 use quorate_metadata::authorizer::{AuthorizerConfig, Principal};
 
-use super::{Settings, SettingsError};
+use super::listeners::read_listeners;
+use super::{ProcessRoles, Settings, SettingsError};
 use crate::nodes::authorizer_settings::PluginSettings;
 
 const AUTHORIZER_CLASS_NAME: &str = "authorizer.class.name";
+pub(super) const OPEN_ACCESS: &str = "quorate.open.access";
 const SUPER_USERS: &str = "super.users";
 
 /// The built-in authorizer.
@@ -29,6 +32,29 @@ pub fn read_authorizer(settings: &Settings) -> Result<Option<AuthorizerConfig>, 
                  rules, remove this setting and build the controller with an Authorizer in Rust"
             ),
         )),
+    }
+}
+
+impl Settings {
+    /// Checks that a controller with these settings may take part in a new cluster.
+    ///
+    /// # Errors
+    /// If it listens beyond loopback without an authorizer, super users or `quorate.open.access`.
+    pub fn check_open_access(&self) -> Result<(), SettingsError> {
+        // A program that installs its own authorizer has only `super.users`. Its start checks
+        // again.
+        let may_have_authorizer =
+            self.text_value(AUTHORIZER_CLASS_NAME).is_some() || self.is_set("super.users");
+        if may_have_authorizer || self.boolean_value(OPEN_ACCESS) {
+            return Ok(());
+        }
+
+        let listeners = read_listeners(self, ProcessRoles::read(self)?)?.of_controller;
+        let open = listeners.iter().filter(|listener| !listener.bind.is_loopback());
+        match OpenListeners::new(open.map(|listener| (&*listener.endpoint.name, &listener.bind))) {
+            Some(open) => Err(SettingsError::new(open.refusal())),
+            None => Ok(()),
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use quorate_raft::Config;
 use quorate_runtime::Limits;
 use quorate_storage::{LogConfig, Retention};
 
-use super::authorizer::read_plugin_settings;
+use super::authorizer::{OPEN_ACCESS, read_plugin_settings};
 use super::quotas::read_quotas;
 use super::sockets::open_listeners;
 use super::{ControllerSettings, ProcessRoles, Settings, SettingsError};
@@ -143,6 +143,8 @@ fn apply_settings_to_spec(spec: &mut ControllerSpec, settings: &Settings) {
 
     const NAMES: &str = "quorate.status.page.names.enable";
     spec.status_page_names = settings.text_value(NAMES).map(|_| settings.boolean_value(NAMES));
+
+    spec.has_open_access = settings.boolean_value(OPEN_ACCESS);
 
     let controller = &mut spec.config;
     set_if_some(&mut controller.num_partitions, settings.integer_value("num.partitions"));

@@ -91,7 +91,7 @@ impl ListenerSpec {
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
 /// use quorate::{ControllerSpec, NodeId};
 ///
-/// let spec = ControllerSpec::new(NodeId(1), "data", "a:9093,b:9093,c:9093")?;
+/// let spec = ControllerSpec::new(NodeId(1), "data", "localhost:9093,localhost:9094,localhost:9095")?;
 /// let controller = spec.start().await?;
 /// tokio::signal::ctrl_c().await?;
 /// controller.shutdown().await?;
@@ -132,7 +132,8 @@ pub struct ControllerSpec {
     /// they do by default. Turn this off to undo a stored limit that locks everybody out.
     pub applies_dynamic_connection_limits: bool,
     /// `quorate.status.page.names.enable`: whether the status page shows the names of topics, hosts
-    /// and racks, and the cluster's id. By default the page shows them only without an authorizer.
+    /// and racks, and the cluster's id. By default the page shows them only on loopback, and only
+    /// without an authorizer.
     pub status_page_names: Option<bool>,
 
     pub(crate) node: NodeId,
@@ -140,6 +141,7 @@ pub struct ControllerSpec {
     pub(crate) cluster_id: String,
     pub(crate) client_security: ClientSecurity,
     pub(crate) broker_security: Option<ClientSecurity>,
+    pub(crate) has_open_access: bool,
     /// `None` if the directory must be formatted.
     pub(crate) start_mode: Option<StartMode>,
     /// How the operator permits this controller to bootstrap a cluster.
@@ -242,6 +244,7 @@ impl ControllerSpec {
             listeners: vec![ListenerSpec { endpoint, security: ListenerSecurity::default() }],
             client_security: ClientSecurity::default(),
             broker_security: None,
+            has_open_access: false,
             bootstrap_servers: Vec::new(),
             static_voters: None,
             raft: default_raft_config(ReplicaKey::new(node, None)),
@@ -304,6 +307,17 @@ impl ControllerSpec {
     #[doc(alias = "quorate.broker.client.config")]
     pub fn with_broker_security(mut self, security: ClientSecurity) -> ControllerSpec {
         self.broker_security = Some(security);
+        self
+    }
+
+    /// Lets the controller listen beyond loopback without an authorizer. Anybody who can connect
+    /// then controls the cluster, so only trusted machines may reach the port.
+    ///
+    /// Without this call such a controller stops, unless its cluster was created by Kafka or by
+    /// quorate 0.1.
+    #[doc(alias = "quorate.open.access")]
+    pub fn with_open_access(mut self) -> ControllerSpec {
+        self.has_open_access = true;
         self
     }
 

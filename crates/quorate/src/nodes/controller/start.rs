@@ -5,17 +5,19 @@
 //! 3. Start the event loop. Without a cluster, it runs the discovery before the controller.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
-use quorate_controller::__private::{LogReader, with_log_reader};
+use quorate_controller::__private::{LogReader, with_bootstrap_refusal, with_log_reader};
 use quorate_controller::{ControllerConfig, QuorumController};
 use quorate_engine::EngineConfig;
 use quorate_kafka_node::controller::{
     ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, ListenerConfig,
-    SecurityConfig,
+    OpenListeners, SecurityConfig,
 };
 use quorate_kafka_node::startup;
 use quorate_metadata::MetadataVersion;
+use quorate_metadata::directory::StoredMetadata;
 use quorate_node::bootstrap::{
     BootstrapNode, ClusterBootstrap, Discovery, DiscoveryNode, Handover, MemberConfig, NodeStatus,
     StartMode,
@@ -70,7 +72,8 @@ impl ControllerSpec {
     ///
     /// # Errors
     /// If the controller's files, sockets or threads cannot be used, or the directory does not fit
-    /// ([`DirectoryError`]).
+    /// ([`DirectoryError`]). A controller beyond loopback that has neither an authorizer nor
+    /// [open access](Self::with_open_access) fails here, or stops once it knows its cluster.
     ///
     /// # Panics
     /// Outside of a tokio runtime.
@@ -127,6 +130,15 @@ impl ControllerSpec {
     ) -> Result<(RunningController, DirectoryLock), StartError> {
         if self.config.plugins.authorizer().is_some() {
             self.plugin_settings.apply(&mut self.config.authorizer)?;
+        }
+
+        // Raft would serve the log to strangers until the marker is replayed. An error of this
+        // read is reported when the directory is opened.
+        if let Some(open) = self.unprotected_listeners(&sockets)
+            && let Ok(stored) = StoredMetadata::read(&*self.vfs, &self.metadata_log_dir)
+            && stored.image.has_safe_defaults()
+        {
+            return Err(StartError::invalid_config(open.refusal()));
         }
 
         let cluster_id = Arc::new(OnceLock::new());
@@ -216,16 +228,11 @@ impl ControllerSpec {
             ));
         }
 
-        let mut open = Vec::new();
-        for (spec, bound) in self.listeners.iter().zip(&sockets.listeners) {
-            if let Ok(address) = bound.socket.local_addr()
-                && !address.ip().to_canonical().is_loopback()
-                && !spec.security.has_authentication()
-            {
-                open.push(format!("{} at {address}", spec.endpoint.name));
-            }
-        }
-        if !open.is_empty() {
+        let open: Vec<_> = (self.listeners_beyond_loopback(sockets))
+            .filter(|(listener, _)| !listener.security.has_authentication())
+            .map(|(listener, address)| format!("{} at {address}", listener.endpoint.name))
+            .collect();
+        if !open.is_empty() && !self.has_open_access {
             warnings.push(format!(
                 "this controller accepts clients without authentication on {}; use an authorizer \
                  with SASL or client certificates, or let only trusted machines reach the port",
@@ -233,6 +240,28 @@ impl ControllerSpec {
             ));
         }
         warnings
+    }
+
+    /// The listeners through which anybody could control the cluster, without the operator's
+    /// consent.
+    fn unprotected_listeners(&self, sockets: &Sockets) -> Option<OpenListeners> {
+        if self.has_open_access || self.config.has_authorizer() {
+            return None;
+        }
+        let listeners = self.listeners_beyond_loopback(sockets);
+        OpenListeners::new(listeners.map(|(listener, address)| (&*listener.endpoint.name, address)))
+    }
+
+    /// A socket whose address is unknown counts too.
+    fn listeners_beyond_loopback(
+        &self,
+        sockets: &Sockets,
+    ) -> impl Iterator<Item = (&ListenerSpec, SocketAddr)> {
+        let unknown = SocketAddr::from(([0; 4], 0));
+        let addresses =
+            sockets.listeners.iter().map(move |bound| bound.socket.local_addr().unwrap_or(unknown));
+        let listeners = self.listeners.iter().zip(addresses);
+        listeners.filter(|(_, address)| !address.ip().to_canonical().is_loopback())
     }
 
     /// Binds the listeners that have no socket, and fills in the ports that the system has chosen.
@@ -384,6 +413,7 @@ impl ControllerSpec {
             state,
             certificates: sockets.certificates(),
             log_reader: log_reader(&self.client_security, self.broker_security.clone()),
+            open_listeners: self.unprotected_listeners(sockets),
             can_be_joined: self.can_be_joined(),
             cluster_id,
         })
@@ -459,6 +489,7 @@ struct ControllerParts {
     state: PersistentState,
     certificates: LoadedCertificates,
     log_reader: LogReader,
+    open_listeners: Option<OpenListeners>,
     can_be_joined: bool,
     /// Tells other threads the cluster's id.
     cluster_id: Arc<OnceLock<String>>,
@@ -476,7 +507,10 @@ impl ControllerParts {
         let start = clock.mono();
         let controller = QuorumController::new(&self.quorum.cluster_id, self.settings)
             .with_clock(move || clock.mono().since(start));
-        let controller = with_log_reader(controller, self.log_reader);
+        let mut controller = with_log_reader(controller, self.log_reader);
+        if let Some(open) = &self.open_listeners {
+            controller = with_bootstrap_refusal(controller, open.refusal());
+        }
 
         let mut rng = os_seeded_rng();
         let incarnation = IncarnationId(rng.uuid());
@@ -489,6 +523,9 @@ impl ControllerParts {
         };
         let mut node = ControllerNode::after_discovery(config, self.state, rng, handover, now)?;
         node.set_certificates(move || self.certificates.status());
+        if let Some(open) = self.open_listeners {
+            node.set_open_listeners(open);
+        }
         Ok(node)
     }
 }

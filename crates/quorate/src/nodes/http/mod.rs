@@ -81,8 +81,10 @@ impl ControllerHttp {
         serve_files(&server, PAGE_FILES);
         server.set_starting("the controller reads its log");
 
-        // The listener has no authentication, so it would reveal what ACLs hide.
-        let shows_names = spec.status_page_names.unwrap_or(!spec.config.has_authorizer());
+        // The listener has no authentication, so it would reveal what ACLs or a firewall hide.
+        let is_local = server.address().ip().to_canonical().is_loopback();
+        let shows_names =
+            spec.status_page_names.unwrap_or(is_local && !spec.config.has_authorizer());
         let changes = Arc::new(Mutex::new(ChangeLog::new(shows_names)));
         let page = StatusPage {
             node: spec.node,

@@ -1,5 +1,7 @@
-# Three controllers, for Kubernetes 1.28 or later; see docs/operations/kubernetes.md.
-# Set the image and CLUSTER_ID before you apply it.
+# FOR NEW CLUSTERS ONLY: in a running cluster, this manifest would cut off the brokers.
+#
+# Three controllers with mutual TLS, for Kubernetes 1.28 or later; see docs/operations/kubernetes.md.
+# Create the certificates, and set the image and CLUSTER_ID, before you apply it.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -7,6 +9,43 @@ metadata:
 data:
   # Empty volumes can also mean lost disks. The guide overrides this once, with the ConfigMap quorate-bootstrap.
   KAFKA_QUORATE_BOOTSTRAP_ENABLE: "false"
+---
+# For the option --command-config in the pods.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: quorate-client
+data:
+  client.properties: |
+    security.protocol=SSL
+    ssl.keystore.type=PEM
+    ssl.keystore.location=/etc/quorate/tls/key.pem
+    ssl.truststore.type=PEM
+    ssl.truststore.location=/etc/quorate/tls/ca.pem
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: quorate
+  labels:
+    app.kubernetes.io/name: quorate
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: quorate
+  policyTypes: [Ingress]
+  ingress:
+    # Whoever may create a pod can also give it a label, so only pods of this namespace are admitted.
+    - ports: [{protocol: TCP, port: 9093}]
+      from:
+        - podSelector:
+            matchLabels: {app.kubernetes.io/name: quorate}
+        - podSelector:
+            matchLabels: {app.kubernetes.io/name: quorate-backup}
+        - podSelector:
+            matchLabels: {quorate-client: "true"}
+    # The metrics, the probes and the status page.
+    - ports: [{protocol: TCP, port: 9404}]
 ---
 apiVersion: v1
 kind: Service
@@ -146,6 +185,23 @@ spec:
               value: "true"
             - name: KAFKA_QUORATE_METRICS_LISTENER
               value: 0.0.0.0:9404
+            # Every client needs a certificate, and an ACL unless it is a super user.
+            - name: KAFKA_LISTENER_SECURITY_PROTOCOL_MAP
+              value: CONTROLLER:SSL
+            - name: KAFKA_SSL_CLIENT_AUTH
+              value: required
+            - name: KAFKA_SSL_KEYSTORE_TYPE
+              value: PEM
+            - name: KAFKA_SSL_KEYSTORE_LOCATION
+              value: /etc/quorate/tls/key.pem
+            - name: KAFKA_SSL_TRUSTSTORE_TYPE
+              value: PEM
+            - name: KAFKA_SSL_TRUSTSTORE_LOCATION
+              value: /etc/quorate/tls/ca.pem
+            - name: KAFKA_AUTHORIZER_CLASS_NAME
+              value: org.apache.kafka.metadata.authorizer.StandardAuthorizer
+            - name: KAFKA_SUPER_USERS
+              value: 'User:CN=controller;User:CN=broker;User:CN=admin'
           ports:
             - name: controller
               containerPort: 9093
@@ -180,6 +236,13 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/quorate
+            - {name: tls, mountPath: /etc/quorate/tls, readOnly: true}
+            - {name: client, mountPath: /etc/quorate/client.properties, subPath: client.properties, readOnly: true}
+      volumes:
+        - name: tls
+          secret: {secretName: quorate-controller-tls, defaultMode: 288}  # 0440
+        - name: client
+          configMap: {name: quorate-client}
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -213,7 +276,7 @@ spec:
       template:
         metadata:
           labels:
-            # The optional network policy admits this label.
+            # The network policy admits this label.
             app.kubernetes.io/name: quorate-backup
         spec:
           restartPolicy: Never
@@ -232,7 +295,8 @@ spec:
                 - sh
                 - -ec
                 - |
-                  quorate backup --bootstrap-controller "$CONTROLLERS" --output /backups/metadata.backup
+                  quorate backup --bootstrap-controller "$CONTROLLERS" --command-config /etc/quorate/client.properties \
+                    --output /backups/metadata.backup
                   quorate recover --rehearse --from /backups/metadata.backup
                   cp /backups/metadata.backup "/backups/metadata-$(date +%a).backup"
               env:
@@ -246,6 +310,12 @@ spec:
                 capabilities: {drop: [ALL]}
               volumeMounts:
                 - {name: backups, mountPath: /backups}
+                - {name: tls, mountPath: /etc/quorate/tls, readOnly: true}
+                - {name: client, mountPath: /etc/quorate/client.properties, subPath: client.properties, readOnly: true}
           volumes:
             - name: backups
               persistentVolumeClaim: {claimName: quorate-backup}
+            - name: tls
+              secret: {secretName: quorate-backup-tls, defaultMode: 288}  # 0440
+            - name: client
+              configMap: {name: quorate-client}
