@@ -166,6 +166,7 @@ pub mod __private {
     };
     pub use crate::client_quotas::hosts_to_resolve;
     pub use crate::cluster::describe_cluster::{DescribeClusterContext, describe_cluster};
+    pub use crate::configuration::is_sensitive_config;
     pub use crate::configuration::{
         DescribeConfigsContext, ROOT_LOGGER, TopicConfigResolver, alter_broker_loggers,
         describe_configs, is_sasl_key, is_tls_key,

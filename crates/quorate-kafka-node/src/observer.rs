@@ -99,6 +99,11 @@ impl ObserverNode {
         self.quorum.set_credentials(credentials, nonces);
     }
 
+    /// Lets the leader blank the secrets in the log, which this node then must never store.
+    pub fn accept_redaction(&mut self) {
+        self.quorum.accept_redaction();
+    }
+
     /// Sets the levels of the user's program that this node supports. The node stops if the cluster
     /// is at another level.
     pub fn set_program_levels(&mut self, levels: ProgramLevels) {

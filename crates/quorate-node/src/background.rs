@@ -48,12 +48,15 @@ impl BackgroundWorker {
                 let result = self.read_batches(from, end, max_bytes).map_err(DiskJobError::from);
                 Some(DiskDone::Read { token, result })
             }
-            DiskJob::ReadSnapshot { token, id, position, max_bytes } => {
-                let result = self
-                    .reader
-                    .open_snapshot(id)
-                    .and_then(|file| file.read_chunk(position, max_bytes as u64))
-                    .map_err(DiskJobError::from);
+            DiskJob::ReadSnapshot { token, id, position, max_bytes, has_whole_batches } => {
+                let result = self.reader.open_snapshot(id).and_then(|file| {
+                    if has_whole_batches {
+                        file.read_whole_batches(position, max_bytes as u64)
+                    } else {
+                        file.read_chunk(position, max_bytes as u64)
+                    }
+                });
+                let result = result.map_err(DiskJobError::from);
                 Some(DiskDone::ReadSnapshot { token, result })
             }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_protocol::batch::{BATCH_HEADER_BYTES, BatchHeader};
 use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader, SnapshotReader};
 use quorate_types::OffsetAndEpoch;
 
@@ -163,6 +164,32 @@ impl SnapshotFile {
     pub fn read_chunk(&self, position: u64, max: u64) -> Result<Bytes, StorageError> {
         let left = self.info.size.saturating_sub(position);
         read_chunk(&*self.file, position, max.min(left)).context("read", &self.path)
+    }
+
+    /// Like [`read_chunk`](Self::read_chunk), but the chunk consists of whole batches. It has at
+    /// least one, however small `max` is.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or no batch begins at `position`.
+    pub fn read_whole_batches(&self, position: u64, max: u64) -> Result<Bytes, StorageError> {
+        // A value can imitate a header, so only the headers before it prove where a batch begins.
+        let mut end = 0;
+        let mut is_start_of_batch = false;
+        while let Ok(Some(header)) =
+            BatchHeader::parse(&self.read_chunk(end, BATCH_HEADER_BYTES as u64)?)
+        {
+            is_start_of_batch |= end == position;
+            let next = end + header.size as u64;
+            if end > position && next - position > max {
+                break;
+            }
+            end = next;
+        }
+
+        if !is_start_of_batch {
+            return Err(StorageError::IncompleteSnapshot { path: self.path.clone() });
+        }
+        self.read_chunk(position, end - position)
     }
 
     /// Reads only the header.

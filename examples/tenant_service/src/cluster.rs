@@ -72,7 +72,7 @@ impl Cluster {
         let creations = vec![
             allow("worker", AclOperation::WRITE, "quorate:worker:", PatternType::PREFIXED),
             allow("worker", AclOperation::READ, "quorate:observer", PatternType::LITERAL),
-            allow("router", AclOperation::READ, "quorate:observer", PatternType::LITERAL),
+            allow("router", AclOperation::READ, "quorate:router", PatternType::LITERAL),
         ];
         let request = CreateAclsRequest { creations, ..Default::default() };
 

@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_protocol::extensions::{AcceptsRedaction, Extension};
 use quorate_protocol::messages::{DescribeQuorumRequest, FetchRequest};
 use quorate_types::{Address, Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch};
 use tokio::task::JoinSet;
@@ -216,7 +217,8 @@ async fn request_position(
     epoch: Epoch,
 ) -> Result<ProbedLog, ClientError> {
     let from = OffsetAndEpoch { offset: Offset(PROBE_OFFSET), epoch };
-    let request = FetchRequest::anonymous(cluster_id, epoch, from);
+    let mut request = FetchRequest::anonymous(cluster_id, epoch, from);
+    AcceptsRedaction::default().add_to(&mut request.unknown_tags);
     let response = controller.send(&request).await?;
 
     let partition = response.responses.first().and_then(|topic| topic.partitions.first());

@@ -65,6 +65,11 @@ fn known_config_type(name: &str) -> Option<ConfigType> {
     broker_config_type(name).or_else(|| is_balancing_config(name).then_some(ConfigType::String))
 }
 
+/// Whether the value of a node's key is hidden from those who may describe the node.
+pub fn is_sensitive_config(name: &str) -> bool {
+    is_sensitive_type(known_config_type(name))
+}
+
 /// Whether values of the type are hidden. Values without a known type might be secrets.
 fn is_sensitive_type(config_type: Option<ConfigType>) -> bool {
     matches!(config_type, None | Some(ConfigType::Password))

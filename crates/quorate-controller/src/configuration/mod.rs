@@ -17,7 +17,7 @@ mod validate_configs;
 
 pub(crate) use alter_configs::{incremental_alter_configs, legacy_alter_configs};
 pub use describe_configs::{DescribeConfigsContext, describe_configs};
-pub use describe_node_configs::NodeSetting;
+pub use describe_node_configs::{NodeSetting, is_sensitive_config};
 pub use effective_config::TopicConfigResolver;
 pub(crate) use effective_config::{ConfigSource, static_min_insync_replicas};
 pub use loggers::{LogLevel, Loggers, ROOT_LOGGER, alter_broker_loggers};

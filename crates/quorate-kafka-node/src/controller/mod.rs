@@ -22,6 +22,7 @@ mod pending_requests;
 mod published_state;
 mod reachability;
 mod recovered_brokers;
+mod redaction;
 mod registration;
 pub(crate) mod request_limits;
 mod requests;

@@ -1,7 +1,8 @@
-//! What observers, workers and data nodes may do without CLUSTER_ACTION.
+//! What routers, observers, workers and data nodes may do without CLUSTER_ACTION.
 //!
 //! | Permission | APIs | In whose name |
 //! |---|---|---|
+//! | router | Fetch and FetchSnapshot that accept a [redaction](super::redaction) | none |
 //! | observer | Fetch, FetchSnapshot | none |
 //! | worker or broker | Fetch, FetchSnapshot | none, or its own id unless a voter has that too |
 //! | | BrokerRegistration, BrokerHeartbeat, AlterPartition, AssignReplicasToDirs, AllocateProducerIds | its own id, in its own role |
@@ -16,6 +17,7 @@ use quorate_metadata::AclOperation;
 use quorate_metadata::authorizer::{
     BROKER_RESOURCE_PREFIX, ClientAuthorizer, OBSERVER_RESOURCE, WORKER_RESOURCE_PREFIX,
 };
+use quorate_protocol::extensions::AcceptsRedaction;
 use quorate_protocol::messages::api_properties::{ApiPermission, api_properties};
 use quorate_protocol::messages::{ApiKey, FetchRequest, Request};
 use quorate_raft::Role;
@@ -42,7 +44,7 @@ impl NodePermission {
     /// Whether the client has it for any id. [`Permissions::authorize_sender`] checks the id.
     pub(super) fn is_granted(self, authorizer: &ClientAuthorizer<'_>) -> bool {
         match self {
-            NodePermission::Observer => authorizer.allows_observer(),
+            NodePermission::Observer => authorizer.allows_router(),
             NodePermission::WorkerOrBroker => {
                 authorizer.allows_any_worker() || authorizer.allows_any_broker()
             }
@@ -73,6 +75,14 @@ impl Permissions<'_> {
         }
         if self.authorizer.allows_cluster(AclOperation::CLUSTER_ACTION) {
             return Ok(());
+        }
+
+        let is_fetch = matches!(request, Request::Fetch(_) | Request::FetchSnapshot(_));
+        if is_fetch && !AcceptsRedaction::is_in(request) && !may_read_secrets(&self.authorizer) {
+            return Err(denial(format!(
+                "a fetch of the whole log, with its secrets, requires {}",
+                NodePermission::Observer.acl_text()
+            )));
         }
 
         match request {
@@ -139,6 +149,11 @@ impl Permissions<'_> {
         );
         Err(Denial { error: ErrorCode::UnknownLeaderEpoch.into(), reason })
     }
+}
+
+/// Whether the client may fetch the log as it is stored.
+pub(super) fn may_read_secrets(authorizer: &ClientAuthorizer<'_>) -> bool {
+    authorizer.allows_cluster(AclOperation::CLUSTER_ACTION) || authorizer.allows_observer()
 }
 
 /// The replica that a fetch names, if any. One of its two fields is −1, depending on the version.

@@ -30,6 +30,8 @@ struct DelayedCommand {
 pub(super) struct PendingRequests {
     /// Requests that wait for a response of the quorum.
     pub(super) quorum_requests: BTreeMap<u64, Responder>,
+    /// Those among them whose sender must not learn secrets.
+    pub(super) redacted_requests: BTreeSet<u64>,
     pub(super) commands: BTreeMap<CommandId, PendingCommand>,
     /// Commands that wait for a lookup of host names: their own, or that of an earlier command of
     /// their connection.
@@ -97,6 +99,7 @@ impl PendingRequests {
             cancelled.extend(is_cancelled.then_some(*token));
             !is_cancelled
         });
+        self.redacted_requests.retain(|token| !cancelled.contains(token));
         cancelled
     }
 }

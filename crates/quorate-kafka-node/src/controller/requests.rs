@@ -16,6 +16,7 @@ use quorate_node::bootstrap::{NodeStatus, StatusRequest, add_cluster_identity};
 use quorate_node::io::{ConnId, NodeOutput, Now};
 use quorate_node::quorum::RequestInfo;
 use quorate_node::responder::Responder;
+use quorate_protocol::extensions::AcceptsRedaction;
 use quorate_protocol::messages::api_properties::{ControllerRoute, api_properties};
 use quorate_protocol::messages::{
     ApiVersionsRequest, ApiVersionsResponse, DescribeClusterRequest, DescribeClusterResponse,
@@ -27,9 +28,10 @@ use quorate_types::{ErrorCode, KRaftVersion, NodeId, catch_panic};
 
 use super::authorization::Permissions;
 use super::clients::AdmittedRequest;
-use super::node_permissions::fetching_replica;
+use super::node_permissions::{fetching_replica, may_read_secrets};
 use super::pending_requests::PendingCommand;
 use super::recovered_brokers::{broker_from_before_backup, report_fetcher_registration};
+use super::redaction::redact;
 use super::{ControllerNode, api_versions};
 use crate::audit::RequestOutcome;
 use crate::health::HealthRequest;
@@ -88,7 +90,7 @@ impl ControllerNode {
                     let (checks, mut node) = self.health_checks();
                     checks.handle_request(now, to, health, context, &mut node);
                 }
-                None => self.submit_quorum_request(now, to, request.into(), context.listener),
+                None => self.submit_quorum_request(now, to, request.into(), context),
             },
 
             // Raft.
@@ -101,7 +103,7 @@ impl ControllerNode {
             | Request::AddRaftVoter(_)
             | Request::RemoveRaftVoter(_)
             | Request::UpdateRaftVoter(_) => {
-                self.submit_quorum_request(now, to, request, context.listener);
+                self.submit_quorum_request(now, to, request, context);
             }
 
             // Reads of the published metadata, on any controller.
@@ -188,10 +190,17 @@ impl ControllerNode {
         now: Now,
         to: Responder,
         request: Request,
-        listener: String,
+        context: RequestContext,
     ) {
         report_fetcher_registration(&mut self.replica.quorum, &self.published.image, &request);
         let token = self.pending.next_id();
+        if AcceptsRedaction::is_in(&request)
+            && !may_read_secrets(&self.view().authorizer_for(&context))
+        {
+            self.pending.redacted_requests.insert(token);
+        }
+
+        let listener = context.listener;
         let info = RequestInfo { token, conn: to.conn(), version: to.api_version(), listener };
         self.pending.quorum_requests.insert(token, to);
         self.replica.quorum.handle_request(now, info, request);
@@ -382,7 +391,10 @@ impl ControllerNode {
     }
 
     /// Handles the response of Raft to a request.
-    pub(super) fn respond_to_quorum_request(&mut self, token: u64, response: Response) {
+    pub(super) fn respond_to_quorum_request(&mut self, token: u64, mut response: Response) {
+        if self.pending.redacted_requests.remove(&token) {
+            redact(&mut response);
+        }
         if let Some(to) = self.pending.quorum_requests.remove(&token) {
             to.send_response(&response, &mut self.clients.connections);
             let log_end = self.replica.quorum.raft().log_end();

@@ -31,7 +31,9 @@ mod tests;
 pub use cidr_range::CidrRange;
 pub use client_authorizer::{AuthorizerConfig, CLUSTER_NAME, ClientAuthorizer};
 pub(crate) use node_permissions::is_reserved_resource;
-pub use node_permissions::{BROKER_RESOURCE_PREFIX, OBSERVER_RESOURCE, WORKER_RESOURCE_PREFIX};
+pub use node_permissions::{
+    BROKER_RESOURCE_PREFIX, OBSERVER_RESOURCE, ROUTER_RESOURCE, WORKER_RESOURCE_PREFIX,
+};
 pub use plugin::{Action, AuthorizationResult, Authorizer, AuthorizerPlugin};
 pub use principal::{ParsePrincipalError, Principal};
 pub use standard_authorizer::StandardAuthorizer;

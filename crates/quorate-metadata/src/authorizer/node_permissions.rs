@@ -6,6 +6,7 @@
 //!
 //! | Node | Operation | Topic |
 //! |---|---|---|
+//! | a router | READ | `quorate:router` |
 //! | an observer | READ | `quorate:observer` |
 //! | the worker with id 7 | WRITE | `quorate:worker:7` |
 //! | the broker with id 7 | WRITE | `quorate:broker:7` |
@@ -22,6 +23,9 @@ use crate::{Acl, AclOperation, PatternType, ResourceType};
 
 /// The topic on which an observer needs READ.
 pub const OBSERVER_RESOURCE: &str = "quorate:observer";
+
+/// The topic on which a router needs READ, for the metadata without its secrets.
+pub const ROUTER_RESOURCE: &str = "quorate:router";
 
 /// A worker needs WRITE on the topic with this name, followed by its id.
 pub const WORKER_RESOURCE_PREFIX: &str = "quorate:worker:";
@@ -41,6 +45,11 @@ impl ClientAuthorizer<'_> {
         self.allows_topic(AclOperation::READ, OBSERVER_RESOURCE)
             || self.allows_any_worker()
             || self.allows_any_broker()
+    }
+
+    /// Whether the client may read the metadata log without its secrets.
+    pub fn allows_router(&self) -> bool {
+        self.allows_observer() || self.allows_topic(AclOperation::READ, ROUTER_RESOURCE)
     }
 
     /// Whether the client has the permission of the worker with that id.

@@ -62,6 +62,8 @@ pub enum DiskJob {
         position: u64,
         /// The maximum size of the chunk.
         max_bytes: usize,
+        /// Whether the chunk must consist of whole batches, even if the first one is larger.
+        has_whole_batches: bool,
     },
     /// Continue writing a snapshot of this node; completed by [`DiskDone::Snapshot`].
     Snapshot {

@@ -157,6 +157,7 @@ mod tests {
             id,
             position: 0,
             max_bytes: 8 << 20,
+            has_whole_batches: false,
         })
     }
 

@@ -27,7 +27,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_protocol::batch::BatchView;
+use quorate_protocol::batch::{BatchHeader, BatchView};
 use quorate_protocol::snapshot::{SnapshotEntry, SnapshotReader};
 use quorate_raft::rpc::{self, FetchResult, PeerResponse};
 use quorate_raft::{OutboundId, RaftInput, RequestId, Role, RpcError};
@@ -325,7 +325,7 @@ impl DivergenceChecker<'_> {
         };
         let outcome = match (&check.step, own) {
             (Step::OwnBatch { offset, theirs }, Some(own)) if self.is_check_current(&check) => {
-                compare_batches(*offset, own, theirs)
+                self.compare_batches(*offset, own, theirs)
             }
             _ => Outcome::Inconclusive,
         };
@@ -558,9 +558,24 @@ impl DivergenceChecker<'_> {
         }
         let cached = self.local.batch_cache.read(offset, self.local.raft.log_end(), 1);
         match cached.as_ref().and_then(|batches| batches.first()) {
-            Some(own) => compare_batches(offset, &own.bytes, &theirs),
+            Some(own) => self.compare_batches(offset, &own.bytes, &theirs),
             None => Outcome::Continue(Step::OwnBatch { offset, theirs }),
         }
+    }
+
+    /// Compares the batches that contain `offset` in both logs.
+    fn compare_batches(&self, offset: Offset, own: &Bytes, theirs: &BatchView) -> Outcome {
+        // Whether a batch arrives with its secrets depends on the ACLs at the time of the fetch.
+        let is_same_header = |own: BatchView| {
+            BatchHeader { crc: theirs.header().crc, ..*own.header() } == *theirs.header()
+        };
+        let is_same = own == theirs.bytes()
+            || (self.peers.accepts_redaction
+                && BatchView::new(own.clone()).is_ok_and(is_same_header));
+        if is_same {
+            return Outcome::Passed;
+        }
+        Outcome::Conflict(Divergence::DifferentRecords { epoch: theirs.epoch(), offset })
     }
 
     /// Reads a chunk of the leader's snapshot, and compares the epochs once its header is complete.
@@ -601,12 +616,4 @@ fn has_impossible_offset<R>(result: &FetchResult<R>) -> bool {
         FetchResult::Snapshot(id) => id.offset <= Offset::ZERO || id.epoch <= Epoch(0),
         FetchResult::Nothing | FetchResult::Records(_) => false,
     }
-}
-
-/// Compares the batches that contain `offset` in both logs.
-fn compare_batches(offset: Offset, own: &Bytes, theirs: &BatchView) -> Outcome {
-    if own == theirs.bytes() {
-        return Outcome::Passed;
-    }
-    Outcome::Conflict(Divergence::DifferentRecords { epoch: theirs.epoch(), offset })
 }

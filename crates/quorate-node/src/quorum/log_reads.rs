@@ -188,6 +188,7 @@ impl CommittedReader {
             id,
             position,
             max_bytes: LOAD_CHUNK_BYTES,
+            has_whole_batches: false,
         });
         outbox.outputs.extend(job.map(NodeOutput::Disk));
     }

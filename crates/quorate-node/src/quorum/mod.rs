@@ -50,7 +50,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_protocol::batch::{self, BatchView, MAX_BATCH_BYTES};
 use quorate_protocol::codec::UnknownTags;
-use quorate_protocol::extensions::Extension;
+use quorate_protocol::extensions::{AcceptsRedaction, Extension};
 use quorate_protocol::messages::{DescribeQuorumResponse, Request, Response};
 use quorate_raft::{
     Config, DiskOp, DiskSeq, FatalError, OutboundId, PersistentState, PersistentStateError, Raft,
@@ -513,6 +513,11 @@ impl Quorum {
         self.local.raft.pause_joining(is_paused);
     }
 
+    /// Lets the leader blank the secrets in the log, which this node then must never store.
+    pub fn accept_redaction(&mut self) {
+        self.peers.accepts_redaction = true;
+    }
+
     /// Names this node in the client id of its requests, as a replica with that id would. Call it
     /// before the first request.
     pub fn set_client_node(&mut self, node: NodeId) {
@@ -565,6 +570,8 @@ impl Quorum {
             _ => (i32::MAX, false),
         };
 
+        let accepts_redaction = AcceptsRedaction::is_in(&request);
+
         let decoder = RequestDecoder { config: &self.local.config };
         let body = match decoder.decode(request, info.version) {
             Ok(body) => body,
@@ -579,7 +586,14 @@ impl Quorum {
             return self.request_handler(now).queue_response(from.0, refusal);
         }
 
-        self.request_handler(now).add_request(info, &body, directory, max_bytes, supports_window);
+        self.request_handler(now).add_request(
+            info,
+            &body,
+            directory,
+            max_bytes,
+            supports_window,
+            accepts_redaction,
+        );
         self.peers.contacts.record_peer_request(&self.local, &mut self.outbox, now.mono, &body);
         self.divergence_checker().handle_raft_request(from, body);
         self.process_pending_inputs(now);

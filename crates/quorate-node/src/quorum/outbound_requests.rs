@@ -7,6 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_protocol::batch::{BatchView, valid_prefix};
 use quorate_protocol::codec::UnknownTags;
+use quorate_protocol::extensions::{AcceptsRedaction, Extension};
+use quorate_protocol::messages::{FetchRequest, FetchSnapshotRequest};
 use quorate_protocol::messages::{FetchResponse, FetchSnapshotResponse, Request, Response};
 use quorate_raft::rpc::{self, FetchResult, LeaderAndEpoch};
 use quorate_raft::{Destination, OutboundId, RaftBatch, Role, RpcError};
@@ -101,6 +103,7 @@ pub(super) struct PeerClient {
     next_ping_at: MonoTime,
     /// The extensions for the next fetch of Raft.
     next_fetch_tags: UnknownTags,
+    pub(super) accepts_redaction: bool,
     /// Checks the snapshot that is being fetched.
     snapshot_verifier: SnapshotVerifier,
 }
@@ -116,6 +119,7 @@ impl PeerClient {
             peer_errors: PeerErrors::default(),
             next_ping_at: MonoTime::ZERO,
             next_fetch_tags: UnknownTags::default(),
+            accepts_redaction: false,
             snapshot_verifier: SnapshotVerifier::default(),
         }
     }
@@ -215,6 +219,12 @@ impl PeerClient {
             && (local.raft.is_voter() || fetch.window > 1)
         {
             add_window_tag(&mut message.unknown_tags, fetch.window);
+        }
+        if let Request::Fetch(FetchRequest { unknown_tags, .. })
+        | Request::FetchSnapshot(FetchSnapshotRequest { unknown_tags, .. }) = &mut message
+            && self.accepts_redaction
+        {
+            AcceptsRedaction::default().add_to(unknown_tags);
         }
         if local.may_be_mistaken_for_voter() {
             move_replica_id_to_tag(&mut message);

@@ -66,6 +66,8 @@ struct PendingRequest {
     max_bytes: usize,
     /// Whether the response to a Fetch may offer a window.
     allows_window: bool,
+    /// Whether the response may be redacted, which needs whole batches.
+    accepts_redaction: bool,
 }
 
 /// The requests without a response.
@@ -102,7 +104,7 @@ pub(super) struct RequestHandler<'a> {
 }
 
 impl RequestHandler<'_> {
-    /// Registers a request. The last three arguments come from the message of a fetch.
+    /// Registers a request. The last four arguments come from the message of a fetch.
     pub(super) fn add_request(
         &mut self,
         info: RequestInfo,
@@ -110,6 +112,7 @@ impl RequestHandler<'_> {
         directory: Option<DirectoryId>,
         max_bytes: i32,
         supports_window: bool,
+        accepts_redaction: bool,
     ) {
         let RequestInfo { token, conn, version, listener } = info;
         let config = &self.local.config.raft;
@@ -150,6 +153,7 @@ impl RequestHandler<'_> {
             expiry: self.now.mono + max_wait,
             max_bytes: config.max_fetch_bytes.min(max_bytes.try_into().unwrap_or(0)) as usize,
             allows_window,
+            accepts_redaction,
         };
         let previous = self.requests.pending.insert(RequestId(token), pending);
         debug_assert!(previous.is_none(), "two requests have the token {token}");
@@ -315,9 +319,9 @@ impl RequestHandler<'_> {
         to: RequestId,
         response: rpc::FetchSnapshotResponse,
     ) {
-        if !self.requests.pending.contains_key(&to) {
+        let Some(&PendingRequest { accepts_redaction, .. }) = self.requests.pending.get(&to) else {
             return;
-        }
+        };
         if !response.error.is_none() {
             return self.complete_fetch_snapshot(to, response, Ok(Bytes::new()));
         }
@@ -331,6 +335,7 @@ impl RequestHandler<'_> {
             id,
             position,
             max_bytes,
+            has_whole_batches: accepts_redaction,
         });
         self.outbox.outputs.extend(job.map(NodeOutput::Disk));
     }

@@ -147,6 +147,34 @@ impl BatchView {
         }
     }
 
+    /// The bytes of this batch of data, with those values for which `replace` returns another.
+    /// Returns `None` if the batch is malformed, or if a new value has another length.
+    pub fn with_replaced_values(
+        &self,
+        mut replace: impl FnMut(&[u8]) -> Option<Bytes>,
+    ) -> Option<Bytes> {
+        let mut changed: Option<Vec<u8>> = None;
+        let mut values = self.record_values();
+        while let Some(value) = values.next_borrowed() {
+            let value = value.ok()?;
+            let Some(new) = replace(value) else { continue };
+            if new.len() != value.len() {
+                return None;
+            }
+
+            let start = value.as_ptr().addr().checked_sub(self.bytes.as_ptr().addr())?;
+            let bytes = changed.get_or_insert_with(|| self.bytes.to_vec());
+            bytes.get_mut(start..start + new.len())?.copy_from_slice(&new);
+        }
+
+        let Some(mut bytes) = changed else {
+            return Some(self.bytes.clone());
+        };
+        let crc = crc32c::crc32c(&bytes[CRC_END..]).to_be_bytes();
+        bytes[CRC_END - crc.len()..CRC_END].copy_from_slice(&crc);
+        Some(bytes.into())
+    }
+
     fn decode_control_record(
         &self,
         index: usize,

@@ -26,6 +26,7 @@
 //! | 10018 | the requests Fetch and FetchSnapshot | [`ObserverIdentity`] |
 //! | 10019 | the request BrokerHeartbeat | [`DiskReport`] |
 //! | 10020 | CallManager | [`ManagerCallId`] |
+//! | 10021 | the requests Fetch and FetchSnapshot | [`AcceptsRedaction`] |
 //!
 //! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside
 //! Kafka's, because the same code dispatches them: [CallManager](crate::messages::call_manager),
@@ -67,8 +68,8 @@ pub use health::{
 pub use log_reports::{EpochEndData, LogReport, LogReports, LogReportsResponse};
 pub use manager_call::ManagerCallId;
 pub use quorum::{
-    BootstrapPeer, BootstrapStatusRequest, BootstrapStatusResponse, FetchWindow, LastRecoveryData,
-    ObserverIdentity, VoterReplacement,
+    AcceptsRedaction, BootstrapPeer, BootstrapStatusRequest, BootstrapStatusResponse, FetchWindow,
+    LastRecoveryData, ObserverIdentity, VoterReplacement,
 };
 pub use service::{AttemptTimeout, ForwardedResponse, ServiceReadResponse, ServiceRequestData};
 pub use shards::{

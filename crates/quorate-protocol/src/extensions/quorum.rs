@@ -5,6 +5,7 @@ use quorate_types::Uuid;
 use super::{Extension, OffsetAndEpochData};
 use crate::codec::{Fields, Message, UnknownTags};
 use crate::control::VoterEndpoint;
+use crate::messages::Request;
 
 /// Requests the status of a peer during the cluster bootstrap. It is a field of ApiVersions, which
 /// a node handles before it knows its cluster.
@@ -132,6 +133,30 @@ pub struct ObserverIdentity {
 impl Extension for ObserverIdentity {
     const TAG: u32 = 10_018;
     const MAX_BYTES: usize = 64;
+}
+
+/// Says that the fetcher never stores the log, so a leader may blank the secrets in its response.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct AcceptsRedaction {
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl Extension for AcceptsRedaction {
+    const TAG: u32 = 10_021;
+    const MAX_BYTES: usize = 64;
+}
+
+impl AcceptsRedaction {
+    /// Whether a request is a Fetch or a FetchSnapshot with this field.
+    pub fn is_in(request: &Request) -> bool {
+        match request {
+            Request::Fetch(fetch) => Self::find_in(&fetch.unknown_tags).is_some(),
+            Request::FetchSnapshot(fetch) => Self::find_in(&fetch.unknown_tags).is_some(),
+            _ => false,
+        }
+    }
 }
 
 /// Lets a voter keep several fetches pending. A response has this tag only if its request had it.

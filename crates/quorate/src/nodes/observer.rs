@@ -19,6 +19,7 @@ use quorate_node::io::{Address, InvalidAddress};
 use quorate_node::quorum::QuorumConfig;
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_node::startup::initial_raft_state;
+use quorate_protocol::extensions::{AcceptsRedaction, Extension};
 use quorate_protocol::messages::{
     ApiKey, DescribeClusterRequest, DescribeClusterResponse, DescribeQuorumRequest, FetchRequest,
 };
@@ -76,6 +77,8 @@ pub struct ObserverSpec {
     pub(crate) cluster_id: Option<String>,
     pub(crate) log_dir: Option<PathBuf>,
     pub(crate) program_levels: ProgramLevels,
+    /// Whether the controllers may blank the secrets in the log.
+    pub(crate) accepts_redaction: bool,
 }
 
 impl ObserverSpec {
@@ -97,6 +100,7 @@ impl ObserverSpec {
             cluster_id: None,
             log_dir: None,
             program_levels: ProgramLevels::default(),
+            accepts_redaction: false,
         }
     }
 
@@ -194,6 +198,9 @@ impl ObserverSpec {
         let mut node = ObserverNode::new(config, recovered, os_seeded_rng(), clock.now())
             .map_err(|error| StartError::from_raft_error(&path, error))?;
         node.set_program_levels(self.program_levels);
+        if self.accepts_redaction {
+            node.accept_redaction();
+        }
         if let Some(credentials) = self.client_security.credentials().cloned() {
             node.set_credentials(credentials, Nonces::new(os_random_bytes()));
         }
@@ -300,7 +307,10 @@ impl ObserverSpec {
         let cluster_id = self.check_bootstrap_server(server.clone()).await?;
 
         // Epoch 0 never has a leader, so the response comes at once and has no records.
-        let request = FetchRequest::anonymous(&cluster_id, Epoch(0), OffsetAndEpoch::default());
+        let mut request = FetchRequest::anonymous(&cluster_id, Epoch(0), OffsetAndEpoch::default());
+        if self.accepts_redaction {
+            AcceptsRedaction::default().add_to(&mut request.unknown_tags);
+        }
         let address = server.server().clone();
         match server.send(&request).await?.error_code {
             ErrorCode::ClusterAuthorizationFailed => Err(ObserverError::Denied { address }),
@@ -420,8 +430,8 @@ pub enum ObserverError {
         "{address} does not return the cluster's id ({error}); {}",
         cluster_id_advice(
             *.error,
-            "allow this client Read on the topic quorate:observer. With ClusterAction, call \
-             ObserverSpec::with_cluster_id, or allow Alter on the cluster"
+            "allow this client Read on the topic quorate:observer, or for Routes on quorate:router. \
+             With ClusterAction, call ObserverSpec::with_cluster_id, or allow Alter on the cluster"
         )
     )]
     ClusterId {
@@ -433,7 +443,8 @@ pub enum ObserverError {
     /// The client lacks the permission to read the metadata.
     #[error(
         "{address} does not let this client read the metadata; allow it Read on the topic \
-         quorate:observer. Kafka's controllers require ClusterAction on the cluster"
+         quorate:observer, or for Routes on quorate:router. Kafka's controllers require \
+         ClusterAction on the cluster"
     )]
     Denied {
         /// The controller.

@@ -177,13 +177,19 @@ impl Routes {
     /// TLS, with [the levels of your program](ObserverSpec::with_program_levels) or with
     /// [the id of the cluster](ObserverSpec::with_cluster_id).
     ///
+    /// With an authorizer, Read on the topic `quorate:router` is enough, unless the observer has a
+    /// directory. SCRAM keys and the passwords in configurations are then blank in the
+    /// [image](Self::image).
+    ///
     /// # Errors
     /// As [`ObserverSpec::start`].
     pub async fn start(spec: ObserverSpec) -> Result<Routes, ObserverError> {
         Self::start_boxed(spec).await
     }
 
-    fn start_boxed(spec: ObserverSpec) -> BoxFuture<'static, Result<Routes, ObserverError>> {
+    fn start_boxed(mut spec: ObserverSpec) -> BoxFuture<'static, Result<Routes, ObserverError>> {
+        // A recovery could take a stored log for a complete one.
+        spec.accepts_redaction = spec.log_dir.is_none();
         Box::pin(async move {
             let mut observer = spec.start().await?;
             let first = observer.next().await.transpose().map_err(crate::StartError::from)?;

@@ -18,7 +18,10 @@ mod leaders;
 mod lifecycle;
 mod manager;
 mod observer;
+#[cfg(target_os = "linux")]
+mod open_access;
 mod operations;
+mod router_permission;
 mod routes;
 mod shard_status;
 mod shards;
