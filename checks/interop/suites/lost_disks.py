@@ -196,7 +196,8 @@ class LostDisksSuite:
     def many_partitions(self):
         self.skip_with_kafkas_controller()
         assignment = ",".join([":".join(map(str, REPLICAS))] * 100)
-        self.tool("kafka-topics", "--create", "--topic", "others", "--replica-assignment", assignment)
+        options = ["--replica-assignment", assignment, "--config", "min.insync.replicas=1"]
+        self.tool("kafka-topics", "--create", "--topic", "others", *options)
         self.lose_disk("many", 1)
         self.start_brokers(LEADER, COMPLETE)
         wait_until(lambda: "settles all" in self.run_quorate("topics elect")[1], 30, "advice of topics elect")

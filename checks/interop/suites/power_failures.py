@@ -207,7 +207,8 @@ class PowerFailuresSuite:
         check(code == expected_code, f"{command} ended with {code}: {out[-2000:]}")
 
     def health(self):
-        return self.run_quorate("health")
+        # The certificates of a test expire soon, which is no problem here.
+        return self.run_quorate("health --certificate-days 0")
 
     def offline_count(self):
         """Also counts a controller that has not checked the partitions yet."""

@@ -191,7 +191,7 @@ pub mod __private {
     };
     pub use crate::replication::log_epochs::LogEpochs;
     pub use crate::replication::log_reads::{
-        LogRead, LogReadError, LogReadResult, LogReader, WantedLog,
+        BrokerLogError, LogRead, LogReadResult, LogReader, WantedLog,
     };
     pub use crate::shards::candidates::{NoOwner, OwnerCandidates};
     pub use crate::shards::health::worker::WorkerRank;

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::ConnectionConfig;
 use quorate_client::blocking::Connection;
-use quorate_controller::__private::{LogEpochs, LogReadError, WantedLog};
+use quorate_controller::__private::{BrokerLogError, LogEpochs, WantedLog};
 use quorate_protocol::extensions::LogReport;
 use quorate_protocol::messages::fetch::{FetchPartition, FetchTopic};
 use quorate_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsTopic};
@@ -78,7 +78,7 @@ impl StockBroker {
         name: Option<&str>,
         configs: &[ConnectionConfig],
         wanted: &[WantedLog],
-    ) -> Result<StockBroker, LogReadError> {
+    ) -> Result<StockBroker, BrokerLogError> {
         let (mut denied, mut failure) = (None, None);
         for config in configs {
             for listener in listeners {
@@ -125,7 +125,7 @@ impl StockBroker {
     ///
     /// # Errors
     /// If the request fails or is denied.
-    pub fn probe(&self, wanted: &[WantedLog]) -> Result<(), LogReadError> {
+    pub fn probe(&self, wanted: &[WantedLog]) -> Result<(), BrokerLogError> {
         if wanted.is_empty() {
             return Ok(());
         }
@@ -154,7 +154,7 @@ impl StockBroker {
     pub fn read(
         &mut self,
         wanted: &[WantedLog],
-    ) -> Result<Vec<Result<StockLog, LogReadError>>, LogReadError> {
+    ) -> Result<Vec<Result<StockLog, BrokerLogError>>, BrokerLogError> {
         // A broker applies the metadata a moment after the controller.
         let began = Instant::now();
         let mut ends = self.list_offsets(wanted, LATEST_TIMESTAMP)?;

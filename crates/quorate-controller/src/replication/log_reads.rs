@@ -49,16 +49,16 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(600);
 pub type LogReader = Arc<dyn Fn(LogRead) + Send + Sync>;
 
 /// The log of each wanted replica in order, or why it is unknown. The outer error concerns all.
-pub type LogReadResult = Result<Vec<Result<LogEpochs, LogReadError>>, LogReadError>;
+pub type LogReadResult = Result<Vec<Result<LogEpochs, BrokerLogError>>, BrokerLogError>;
 
 /// Why a log could not be read, as a sentence for operators.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{0}")]
-pub struct LogReadError(String);
+pub struct BrokerLogError(String);
 
-impl From<String> for LogReadError {
-    fn from(reason: String) -> LogReadError {
-        LogReadError(reason)
+impl From<String> for BrokerLogError {
+    fn from(reason: String) -> BrokerLogError {
+        BrokerLogError(reason)
     }
 }
 

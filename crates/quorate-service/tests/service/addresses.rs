@@ -7,6 +7,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::common::{Words, free_port, peers, read_words, start_node};
+use crate::tls::mutual_tls;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_and_clients_connect_with_ipv6() {
@@ -21,23 +22,28 @@ async fn nodes_and_clients_connect_with_ipv6() {
     }
 
     let port = free_port();
-    nodes[0].listen(&format!(":{port}")).unwrap();
     for host in ["[::1]", "127.0.0.1"] {
+        nodes[0].listen(&format!("{host}:{port}")).unwrap();
         Client::<Words>::new(&format!("{host}:{port}")).submit(host.into()).await.unwrap();
     }
     assert_eq!(read_words(&nodes[2]).await, ["[::1]", "127.0.0.1"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_a_host_name_accepts_both_families() {
+async fn a_host_name_and_an_empty_host_accept_both_families() {
     let directory = TempDir::new().unwrap();
     let port = free_port();
-    let peers = format!("1@node.invalid:{port}").parse().unwrap();
-    let _node = start_node(&directory, 1, &peers).await;
+    let peers: Peers = format!("1@node.invalid:{port}").parse().unwrap();
+    let spec = ServiceSpec::new(Words, NodeId(1), directory.path(), &peers).with_tls(&mutual_tls());
+    let node = spec.with_start_mode(StartMode::Standalone).start().await.unwrap();
+    let client_port = free_port();
+    node.listen(&format!(":{client_port}")).unwrap();
 
-    TcpStream::connect(("127.0.0.1", port)).unwrap();
-    if TcpListener::bind("[::1]:0").is_ok() {
-        TcpStream::connect(("::1", port)).unwrap();
+    for port in [port, client_port] {
+        TcpStream::connect(("127.0.0.1", port)).unwrap();
+        if TcpListener::bind("[::1]:0").is_ok() {
+            TcpStream::connect(("::1", port)).unwrap();
+        }
     }
 }
 

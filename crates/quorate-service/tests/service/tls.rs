@@ -18,6 +18,11 @@ const CLIENT_CA: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls
 const CLIENT_CERTIFICATE: &[u8] =
     include_bytes!("../../../quorate-runtime/tests/data/tls/stranger.pem");
 
+/// The settings of a node that requires certificates, and so may listen on all addresses.
+pub fn mutual_tls() -> Tls {
+    Tls::new(NODE_CERTIFICATE, NODE_CA).unwrap().with_client_authority(CLIENT_CA).unwrap()
+}
+
 fn tls_client(address: &str, authority: &[u8], key: Option<&[u8]>) -> Client<Words> {
     Client::new(address).with_client_security(ClientSecurity::from_pem(authority, key).unwrap())
 }
@@ -26,8 +31,7 @@ fn tls_client(address: &str, authority: &[u8], key: Option<&[u8]>) -> Client<Wor
 async fn nodes_and_clients_need_a_certificate_of_their_authority() {
     let directory = TempDir::new().unwrap();
     let peers = peers(1..=3);
-    let tls = Tls::new(NODE_CERTIFICATE, NODE_CA).unwrap();
-    let tls = tls.with_client_authority(CLIENT_CA).unwrap();
+    let tls = mutual_tls();
     let mut nodes = Vec::new();
     for id in 1..=3 {
         let files = directory.path().join(id.to_string());

@@ -167,7 +167,7 @@ impl DataInvariants {
                     && losses.logs.get(&leader).is_some_and(|log| !log.is_empty())
             };
             state.leader.is_none()
-                && state.replicas.iter().all(|replica| !unavailable.contains(replica))
+                && unavailable.iter().all(|replica| state.is_presumed_empty(*replica))
                 && !last_leader(state).is_some_and(is_intact)
                 && losses.have_diverged(&state.replicas, last_leader(state))
         };

@@ -35,7 +35,7 @@ fn login(user: &str) -> ClientSecurity {
     ClientSecurity::default().with_credentials(credentials)
 }
 
-async fn start_controller(chunk_bytes: Option<usize>) -> (StandaloneController, Client, PathBuf) {
+async fn start_controller(chunk_bytes: Option<u32>) -> (StandaloneController, Client, PathBuf) {
     let mut first_segment = PathBuf::new();
     let controller = StandaloneController::start(|mut spec| {
         first_segment = spec.metadata_log_dir.join(format!("__cluster_metadata-0/{:020}.log", 0));

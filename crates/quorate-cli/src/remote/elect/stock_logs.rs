@@ -7,7 +7,7 @@ use quorate::client::ConnectionConfig;
 use quorate::metadata::PartitionId;
 use quorate::protocol::messages::describe_offline_partitions::ActiveBroker;
 use quorate::types::{LeaderEpoch, TopicId};
-use quorate_controller::__private::{LogReadError, WantedLog};
+use quorate_controller::__private::{BrokerLogError, WantedLog};
 
 use super::proposal::{ComparedPartition, Replica};
 use crate::output;
@@ -64,7 +64,7 @@ fn read_broker(
     listener: Option<&str>,
     config: &ConnectionConfig,
     unread: &mut Unread<'_>,
-) -> Result<(), LogReadError> {
+) -> Result<(), BrokerLogError> {
     let (id, total) = (broker.broker_id, unread.logs.len());
     let show_progress = |done: usize| {
         output::print_status(format_args!("broker {id}: read {done} of {total} logs"))

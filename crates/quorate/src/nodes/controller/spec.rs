@@ -91,7 +91,8 @@ impl ListenerSpec {
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
 /// use quorate::{ControllerSpec, NodeId};
 ///
-/// let spec = ControllerSpec::new(NodeId(1), "data", "localhost:9093,localhost:9094,localhost:9095")?;
+/// let controllers = "localhost:9093,localhost:9094,localhost:9095";
+/// let spec = ControllerSpec::new(NodeId(1), "data", controllers)?;
 /// let controller = spec.start().await?;
 /// tokio::signal::ctrl_c().await?;
 /// controller.shutdown().await?;
