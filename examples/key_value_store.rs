@@ -248,7 +248,7 @@ impl ReplicaStorage for Store {
                 + self.files.file_size(&path.with_extension("checkpoint"))?)
         };
         let replica_bytes = replicas.iter().map(size).collect::<io::Result<_>>()?;
-        let space = self.files.space(dir.path())?;
+        let space = self.files.space_within(dir.path(), None)?;
         Ok(space.map(|space| DirectoryUsage { space, replica_bytes }))
     }
 }

@@ -92,6 +92,15 @@ impl Log {
         for entry in self.entries.iter().filter(|entry| keep(entry)) {
             encode(Record::Entry(entry.clone()), &mut bytes)?;
         }
+
+        // The copy must not take the last bytes of the disk, which the node needs for its metadata.
+        let space = self.files.space(self.path.parent().unwrap_or(&self.path))?;
+        if space.is_some_and(|space| {
+            bytes.len() as u64 + space.min_available_bytes() / 4 > space.available_bytes
+        }) {
+            let text = "the disk has no room for a copy of the retained blobs; lower the retention";
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, text));
+        }
         replace_file(&*self.files, &self.path, &bytes)?;
 
         self.file = self.files.open(&self.path, OpenMode::Write)?;
@@ -136,7 +145,14 @@ impl ReplicaLog for Log {
     }
 
     fn truncate(&mut self, end: Offset) -> io::Result<()> {
-        self.rewrite(self.start, |entry| entry.end <= end)
+        // Cutting the file needs no room, so it also works on a full disk.
+        let kept = self.entries.partition_point(|entry| entry.end <= end);
+        let mut removed = Vec::new();
+        for entry in self.entries.drain(kept..) {
+            encode(Record::Entry(entry), &mut removed)?;
+        }
+        self.file_bytes -= removed.len() as u64;
+        self.file.truncate(self.file_bytes)
     }
 
     fn trim(&mut self, start: LogPosition) -> io::Result<()> {

@@ -5,12 +5,12 @@ use std::io;
 
 use quorate_broker::lifecycle::{LifecycleConfig, LifecycleOutput};
 use quorate_broker::replicas::{
-    AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
+    AssignedReplica, DirectoryUsage, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
     ReplicaStorageConfig,
 };
 use quorate_broker::{Broker, BrokerInput, BrokerOutput, BrokerRequestId};
 use quorate_metadata::{Delta, Loader, MetadataImage, PartitionId};
-use quorate_types::{DirectoryId, IncarnationId, MonoTime, NodeId, Offset, Rng};
+use quorate_types::{DirectoryId, DiskSpace, IncarnationId, MonoTime, NodeId, Offset, Rng};
 
 use crate::cluster::CallId;
 use crate::controllers::Controllers;
@@ -134,5 +134,15 @@ impl ReplicaStorage for Replicas {
 
     fn close(&mut self, _: &ReplicaDirectory) -> io::Result<()> {
         Ok(())
+    }
+
+    /// The repair copies only to brokers that report their space.
+    fn measure(
+        &mut self,
+        _: &ReplicaDirectory,
+        ids: &[PartitionId],
+    ) -> io::Result<Option<DirectoryUsage>> {
+        let space = DiskSpace::of_share(1 << 30, 0);
+        Ok(Some(DirectoryUsage { space, replica_bytes: vec![0; ids.len()] }))
     }
 }

@@ -310,7 +310,10 @@ impl Broker {
     /// afterwards.
     pub fn on_storage_job_done(&mut self, now: MonoTime, result: StorageJobResult) {
         self.replicas.on_job_done(now, result);
-        if self.replicas.log_reporter.has_unsent_reports() {
+
+        // A start opens its replicas in many jobs, whose reports can share their heartbeats.
+        let is_starting = !self.is_recovered && self.replicas.has_pending_changes();
+        if self.replicas.log_reporter.has_unsent_reports() && !is_starting {
             self.lifecycle.schedule_request_immediately(now);
         }
         self.drive(now);
@@ -597,6 +600,7 @@ impl Broker {
                 | ReplicasOutput::DiskProblem(text) => {
                     self.outputs.push_back(BrokerOutput::Warning(text));
                 }
+                ReplicasOutput::HeartbeatNeeded => self.lifecycle.schedule_request_immediately(now),
                 ReplicasOutput::UnknownReplicas(replicas) => {
                     let warnings = unknown_replica_warnings(replicas).into_iter();
                     self.outputs.extend(warnings.map(BrokerOutput::Warning));
@@ -623,7 +627,7 @@ impl Broker {
         if self.has_requested_unfencing
             || !self.is_recovered
             || self.replicas.log_reporter.has_unsent_reports()
-            || (!self.is_worker() && self.replicas.disk_reporter.is_awaiting_first_result())
+            || (!self.is_worker() && !self.replicas.disk_reporter.has_first_result)
         {
             return false;
         }

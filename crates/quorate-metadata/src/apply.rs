@@ -8,7 +8,7 @@ use quorate_protocol::records::{
 };
 use quorate_types::{NodeId, Offset, TopicId};
 
-use crate::balancing::BROKER_CONFIGS;
+use crate::balancing::is_balancing_config;
 use crate::{ConfigKind, InvalidRecord, InvalidRecordKind, MetadataImage, Partition, PartitionId};
 
 /// The state machine of Kafka's metadata log.
@@ -138,7 +138,7 @@ impl MetadataImage {
         self.configs.set(record);
 
         if ConfigKind(record.resource_type) == ConfigKind::BROKER
-            && BROKER_CONFIGS.contains(&record.name.as_str())
+            && is_balancing_config(&record.name)
             && let Ok(id) = record.resource_name.parse()
         {
             self.update_broker_settings(NodeId(id));

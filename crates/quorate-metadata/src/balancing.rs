@@ -17,10 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_protocol::extensions::BrokerLabels;
-use quorate_types::{Address, DiskSpace, NodeId};
+use quorate_types::{Address, DirectoryId, DiskSpace, NodeId};
 
 use crate::shards::WorkerInfo;
-use crate::{ConfigKind, ConfigResource, MetadataImage};
+use crate::{ConfigKind, ConfigResource, MetadataImage, Partition};
 
 /// The labels that an operator gives one broker, such as `zone=a,disk=ssd`.
 pub const LABELS_CONFIG: &str = "quorate.labels";
@@ -46,6 +46,10 @@ pub const UNREGISTERED_SINCE_CONFIG: &str = "quorate.unregistered.since.ms";
 /// Marks a broker that the repair has [declared dead](MetadataImage::is_dead). The controller sets
 /// this key. It outlives the registration for as long as the broker has replicas.
 pub const DEAD_CONFIG: &str = "quorate.dead";
+
+/// The ids of a broker's directories that are [out of space](MetadataImage::is_out_of_space),
+/// separated by commas. The controller sets this key as the broker's heartbeats say.
+pub const OUT_OF_SPACE_CONFIG: &str = "quorate.out.of.space";
 
 /// The keys of one broker that are removed when an operator unregisters the broker.
 pub const BROKER_CONFIGS: [&str; 7] = [
@@ -135,11 +139,17 @@ pub struct BrokerSettings {
     pub weight: u32,
     /// The node's mark.
     pub mark: Option<BrokerMark>,
+    out_of_space: Vec<DirectoryId>,
 }
 
 impl Default for BrokerSettings {
     fn default() -> BrokerSettings {
-        BrokerSettings { labels: Arc::default(), weight: DEFAULT_WEIGHT, mark: None }
+        BrokerSettings {
+            labels: Arc::default(),
+            weight: DEFAULT_WEIGHT,
+            mark: None,
+            out_of_space: Vec::new(),
+        }
     }
 }
 
@@ -233,10 +243,16 @@ impl Default for BalancerSettings {
 impl BalancerSettings {
     /// `copy.timeout.ms`: how long a copy may show no progress before the controller
     /// tries another broker. By default the larger of [`replace_after`](Self::replace_after) and
-    /// five minutes.
+    /// five minutes, because the progress may be invisible.
     pub fn copy_timeout(&self) -> Duration {
         let default = self.replace_after.unwrap_or_default().max(MIN_DEFAULT_COPY_TIMEOUT);
         self.copy_timeout.unwrap_or(default)
+    }
+
+    /// The [timeout](Self::copy_timeout) of a copy whose receiver reports its size. By default five
+    /// minutes.
+    pub fn measured_copy_timeout(&self) -> Duration {
+        self.copy_timeout.unwrap_or(MIN_DEFAULT_COPY_TIMEOUT)
     }
 
     /// `rebalance.enable`: whether the controller also moves replicas to relieve full brokers, to
@@ -319,7 +335,9 @@ impl MetadataImage {
         }
 
         let mark = config(MARK_CONFIG).and_then(BrokerMark::from_name);
-        let settings = BrokerSettings { labels, weight, mark };
+        let directories = config(OUT_OF_SPACE_CONFIG).into_iter().flat_map(|ids| ids.split(','));
+        let out_of_space = directories.filter_map(|id| id.parse().ok().map(DirectoryId)).collect();
+        let settings = BrokerSettings { labels, weight, mark, out_of_space };
         if settings == BrokerSettings::default() {
             self.broker_settings.remove(&id);
         } else {
@@ -358,6 +376,28 @@ impl MetadataImage {
     /// The mark of a broker or worker.
     pub fn broker_mark(&self, id: NodeId) -> Option<BrokerMark> {
         self.broker_settings.get(&id)?.mark
+    }
+
+    /// Whether the broker stores no entries in one of its directories, because that directory is
+    /// [out of space](DiskSpace::is_out_of_space).
+    pub fn is_out_of_space(&self, id: NodeId) -> bool {
+        self.broker_settings.get(&id).is_some_and(|settings| !settings.out_of_space.is_empty())
+    }
+
+    /// Whether the broker's replica of the partition is in such a directory. Before
+    /// metadata.version 3.7-IV2, a broker has only one directory.
+    pub fn is_replica_out_of_space(&self, partition: &Partition, id: NodeId) -> bool {
+        self.broker_settings.get(&id).is_some_and(|settings| {
+            let own = partition.directory(id).unwrap_or(DirectoryId::MIGRATING);
+            settings.out_of_space.iter().any(|full| own == *full || own == DirectoryId::MIGRATING)
+        })
+    }
+
+    /// The registered brokers that are [out of space](Self::is_out_of_space), in an unspecified
+    /// order.
+    pub fn brokers_out_of_space(&self) -> impl Iterator<Item = NodeId> {
+        let ids = self.broker_settings.keys().copied();
+        ids.filter(|id| self.is_out_of_space(*id) && self.broker(*id).is_some())
     }
 
     /// Whether the repair has declared the broker dead, because it was down for
@@ -425,7 +465,9 @@ pub fn registered_configs(own: BrokerLabels) -> [(&'static str, Option<String>);
 
 /// Whether `key` is one of the broker configuration keys that this module defines.
 pub fn is_balancing_config(key: &str) -> bool {
-    BROKER_CONFIGS.contains(&key) || key == DEAD_CONFIG || key.starts_with(BALANCER_CONFIG_PREFIX)
+    BROKER_CONFIGS.contains(&key)
+        || [DEAD_CONFIG, OUT_OF_SPACE_CONFIG].contains(&key)
+        || key.starts_with(BALANCER_CONFIG_PREFIX)
 }
 
 /// Validates a configuration value for one broker, or for the whole cluster if `broker` is `None`.

@@ -15,6 +15,18 @@ impl DiskSpace {
         DiskSpace { available_bytes: total_bytes.saturating_sub(used_bytes), total_bytes }
     }
 
+    /// The bytes that a broker keeps free for its metadata, and for trims and deletions: 2 % of the
+    /// capacity, but at most 1 GiB.
+    pub fn min_available_bytes(self) -> u64 {
+        (self.total_bytes / 50).min(1 << 30)
+    }
+
+    /// Whether less than [the minimum](Self::min_available_bytes) is free. A broker stores no
+    /// entries in such a directory.
+    pub fn is_out_of_space(self) -> bool {
+        self.available_bytes < self.min_available_bytes()
+    }
+
     /// The used part of the capacity in percent, rounded up as `df` does.
     ///
     /// ```

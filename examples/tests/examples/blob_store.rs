@@ -27,6 +27,8 @@ use crate::common::{ChildGuard, TIMEOUT, program, signal};
 #[path = "../../blob_store/main.rs"]
 mod store;
 
+mod full_disks;
+
 /// The only data node without an SSD, unless the nodes have racks.
 const HDD: i32 = 15;
 
@@ -48,8 +50,12 @@ struct Processes {
     has_slow_syncs: bool,
     /// The soft limit of open files with which each data node starts.
     max_open_files: Option<u32>,
-    /// The bytes that each data node may use.
+    /// The bytes that each data node may use, or `u64::MAX` for its whole disk.
     capacity: u64,
+    /// The process in whose namespaces each data node runs, if it has a file system of its own.
+    mounts: BTreeMap<i32, ChildGuard>,
+    /// The nodes among those whose measurements take about four seconds.
+    slowly_measured: Vec<i32>,
     racks: BTreeMap<i32, &'static str>,
 }
 
@@ -63,7 +69,9 @@ impl Processes {
             running: BTreeMap::new(),
             has_slow_syncs: false,
             max_open_files: None,
-            capacity: 10 << 30,
+            capacity: 1 << 30,
+            mounts: BTreeMap::new(),
+            slowly_measured: Vec::new(),
             racks: BTreeMap::new(),
         }
     }
@@ -86,6 +94,22 @@ impl Processes {
             command.args(["-c", &format!("ulimit -Sn {limit} && exec \"$@\""), "sh"]);
             command.arg(program("blob_store"));
         }
+        if let Some(mount) = self.mounts.get(&id) {
+            command = Command::new("nsenter");
+            command.args(["--user", "--mount", "--preserve-credentials", "--target"]);
+            command.arg(mount.0.id().to_string());
+            if self.slowly_measured.contains(&id) {
+                command.args([
+                    "strace",
+                    "-Df",
+                    "--seccomp-bpf",
+                    "--trace=statfs",
+                    "--output=/dev/null",
+                ]);
+                command.arg("--inject=statfs:delay_exit=1s");
+            }
+            command.arg(program("blob_store"));
+        }
         command
             .args(["--controllers", &self.controllers, role, &id.to_string()])
             .arg(self.path(id));
@@ -93,7 +117,9 @@ impl Processes {
             command.arg(self.node_ports.address(id as u16 - 11));
             command.arg(if id == HDD && self.racks.is_empty() { "hdd" } else { "ssd" });
             command.args(self.racks.get(&id).into_iter().flat_map(|rack| ["--rack", rack]));
-            command.args(["--capacity", &self.capacity.to_string()]);
+            if self.capacity < u64::MAX {
+                command.args(["--capacity", &self.capacity.to_string()]);
+            }
         }
 
         let log =
@@ -568,7 +594,9 @@ async fn an_operator_gives_up_a_last_leader_that_never_returns() {
     processes.run("brokers unregister 13 --bootstrap-controller @");
     let health = processes.run_with_exit_code("health --bootstrap-controller @", 1);
     assert!(health.contains("29 offline partitions need an operator"), "{health}");
-    assert!(processes.run(&format!("{elect} --execute")).contains("Elected: 29"));
+    let report = processes.run_with_exit_code(&format!("{elect} --execute"), 1);
+    assert!(report.contains("Elected: 0, still offline: 29."), "{report}");
+    assert!(processes.run(&format!("{elect} --give-up 13 --execute")).contains("Elected: 29"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

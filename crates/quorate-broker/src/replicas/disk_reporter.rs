@@ -14,13 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_metadata::PartitionId;
-use quorate_metadata::balancing::BalancerSettings;
+use quorate_metadata::balancing::{BalancerSettings, DISK_RESERVE_CONFIG};
 use quorate_protocol::extensions::{DiskReport, Extension, ReplicaSize, TopicSizes};
 use quorate_protocol::messages::BrokerHeartbeatRequest;
 use quorate_types::{DirectoryId, MonoTime, Offset};
 
-use super::storage_jobs::Job;
-use super::{DirectoryUsage, ReplicaDirectory};
+use super::ReplicaDirectory;
+use super::storage_jobs::{Job, Measured, MeasuredDirectory};
 
 /// The pause between two measurements.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -28,13 +28,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Assignments wait for a measurement. If it takes longer than this, the next one is smaller.
 const MAX_MEASURING_TIME: Duration = Duration::from_millis(500);
 
-/// How long the unfencing waits for the first measurement. A measurement that takes longer counts
-/// as too slow, and is followed by a pause of [`SLOW_PAUSE_FACTOR`] times its length.
-const MAX_DELAY: Duration = Duration::from_secs(3);
-const SLOW_PAUSE_FACTOR: u32 = 20;
-
-/// The bytes of a report's own fields, of a topic, of a size, and of the mark of a paused copy.
-const HEADER_BYTES: usize = 40;
+/// The bytes of a report's own fields, of a directory, of a topic, of a size, and of the mark of a
+/// paused copy.
+const HEADER_BYTES: usize = 70;
+const DIRECTORY_BYTES: usize = 16;
 const TOPIC_BYTES: usize = 19;
 const SIZE_BYTES: usize = 13;
 const PAUSE_BYTES: usize = 3;
@@ -69,7 +66,6 @@ pub(super) struct RunningMeasurement {
 
 #[derive(Debug)]
 struct Measurement {
-    started_at: MonoTime,
     report: DiskReport,
     next_cursors: Cursors,
 }
@@ -79,20 +75,37 @@ pub(crate) struct DiskReporter {
     /// The time of the last tick.
     now: MonoTime,
     next_measurement: MonoTime,
-    /// When the first measurement began, and whether it has ended.
-    first_start: Option<MonoTime>,
-    pub(super) has_first_result: bool,
+    is_requested: bool,
+    /// When the last good measurement began, or else the first one.
+    last_good_start: Option<MonoTime>,
+    pub(crate) has_first_result: bool,
     is_unsupported: bool,
-    /// Whether the last measurement has failed or was too slow.
-    has_problem: bool,
+    /// Whether the last measurement has failed.
+    has_failed: bool,
     /// The number of sizes that the storage can probably measure in time.
     max_sizes: usize,
     /// The cursors advance only when a heartbeat carries the sizes, because heartbeats can be rarer
     /// than measurements.
     cursors: Cursors,
     last: Option<Measurement>,
-    /// The directories that were full at the last good measurement, while that is reported.
-    pub(super) full_directories: BTreeSet<DirectoryId>,
+    pub(super) paused: PausedCopies,
+    pub(super) out_of_space: Vec<DirectoryId>,
+    pub(super) is_hung: bool,
+}
+
+/// Where a replica that is being added may not grow.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct PausedCopies {
+    /// The directories that were full at the last good measurement.
+    pub full_directories: BTreeSet<DirectoryId>,
+    /// What is not known counts as no room.
+    is_space_unknown: bool,
+}
+
+impl PausedCopies {
+    pub(super) fn contains(&self, directory: DirectoryId) -> bool {
+        self.is_space_unknown || self.full_directories.contains(&directory)
+    }
 }
 
 impl DiskReporter {
@@ -101,29 +114,17 @@ impl DiskReporter {
     }
 
     pub(super) fn is_due(&self) -> bool {
-        !self.is_unsupported && self.now >= self.next_measurement
+        !self.is_unsupported && (self.is_requested || self.now >= self.next_measurement)
     }
 
-    /// When the next measurement becomes due, or the unfencing stops waiting for the first one.
+    /// Makes the next measurement due, also if one is running.
+    pub(super) fn request_measurement(&mut self) {
+        self.is_requested = true;
+    }
+
+    /// When the next measurement becomes due.
     pub(super) fn deadline(&self) -> Option<MonoTime> {
-        let deadline = match self.first_start {
-            _ if self.is_unsupported => return None,
-            Some(start) if !self.has_first_result => start + MAX_DELAY,
-            _ => self.next_measurement,
-        };
-        Some(deadline).filter(|deadline| *deadline > self.now)
-    }
-
-    /// Whether the unfencing should wait. Without a report, the controller would give an empty
-    /// broker replicas regardless of its space.
-    pub(crate) fn is_awaiting_first_result(&self) -> bool {
-        !self.has_first_result && self.first_start.is_none_or(|start| self.now < start + MAX_DELAY)
-    }
-
-    /// Whether a replica that is being added may grow in this directory. Before the first result
-    /// the directory may be full, so each restart would cost a part of the reserve.
-    pub(super) fn accepts_copies(&self, directory: DirectoryId) -> bool {
-        self.has_first_result && !self.full_directories.contains(&directory)
+        Some(self.next_measurement).filter(|due| !self.is_unsupported && *due > self.now)
     }
 
     /// Chooses the replicas for a measurement of the online `directories`, and returns its job.
@@ -134,10 +135,14 @@ impl DiskReporter {
         settings: BalancerSettings,
         metadata_end: Offset,
     ) -> (Job, RunningMeasurement) {
-        self.first_start.get_or_insert(self.now);
+        self.last_good_start.get_or_insert(self.now);
+        self.is_requested = false;
 
         let sizes = self.max_sizes.max(MIN_SIZES);
-        let mut room = Room { bytes: DiskReport::MAX_BYTES - HEADER_BYTES, sizes };
+        let directories = Vec::from_iter(directories);
+        let header =
+            HEADER_BYTES + DIRECTORY_BYTES * directories.len().min(DiskReport::MAX_DIRECTORIES);
+        let mut room = Room { bytes: DiskReport::MAX_BYTES - header, sizes };
         let [mut after_copy, mut after_urgent, mut after_routine] = self.cursors;
         let copies = room.take(&lists.copies, &mut after_copy, 50, SIZE_BYTES + PAUSE_BYTES);
         let urgent = room.take(&lists.urgent, &mut after_urgent, 75, SIZE_BYTES);
@@ -151,7 +156,7 @@ impl DiskReporter {
             let here = measured.clone().filter(|(_, of_replica)| *of_replica == directory.id());
             (directory.clone(), here.map(|(id, _)| *id).collect::<Vec<_>>())
         };
-        let directories: Vec<_> = directories.map(request).collect();
+        let directories: Vec<_> = directories.into_iter().map(request).collect();
 
         let running = RunningMeasurement {
             started_at: self.now,
@@ -164,19 +169,16 @@ impl DiskReporter {
         (Job::Measure { directories }, running)
     }
 
-    /// Handles the result of the job. Returns a warning if the measurements have begun to fail, or
-    /// to take too long.
+    /// Handles the result of the job. Returns a warning if the measurements have begun to fail.
     pub(super) fn finish(
         &mut self,
         now: MonoTime,
         running: RunningMeasurement,
-        result: Result<Option<Vec<DirectoryUsage>>, String>,
+        result: Measured,
     ) -> Option<String> {
         // Assignments wait for each measurement, so a slow storage is asked less, and less often.
         let elapsed = now.since(running.started_at);
-        let is_too_slow = elapsed > MAX_DELAY;
-        let pause = if is_too_slow { elapsed * SLOW_PAUSE_FACTOR } else { elapsed.max(INTERVAL) };
-        self.next_measurement = now + pause;
+        self.next_measurement = now + elapsed.max(INTERVAL);
         self.max_sizes = if elapsed > MAX_MEASURING_TIME {
             running.requests.iter().map(|(_, replicas)| replicas.len()).sum::<usize>() / 2
         } else {
@@ -185,80 +187,99 @@ impl DiskReporter {
 
         let is_first = !std::mem::replace(&mut self.has_first_result, true);
         let has_guard = running.settings.disk_reserve_percent > 0;
-        let mut problem = is_too_slow
-            .then(|| format!("the storage has taken {elapsed:.1?} to measure its directories"));
-        match result {
-            Ok(Some(usages)) => self.store(running, usages),
-            Ok(None) => self.is_unsupported = is_first,
-            Err(reason) => problem = Some(reason),
-        }
+        let failure = match result {
+            Ok(Some(usages)) => {
+                self.store(running, usages);
+                None
+            }
+            Ok(None) if is_first => {
+                self.is_unsupported = true;
+                None
+            }
+            Ok(None) => Some("the storage has stopped measuring its directories".to_owned()),
+            Err(reason) => Some(reason),
+        };
 
-        // The controller no longer hears of paused copies then, so they would wait for ever.
-        self.forget_outdated(now);
-        if self.last.is_none() || !has_guard {
-            self.full_directories.clear();
+        let had_failed = std::mem::replace(&mut self.has_failed, failure.is_some());
+        self.paused.is_space_unknown = self.has_failed && has_guard;
+        if self.has_failed {
+            self.last = None;
+            self.paused.full_directories.retain(|_| has_guard);
         }
-
-        let had_problem = std::mem::replace(&mut self.has_problem, problem.is_some());
-        let problem = problem.filter(|_| !had_problem)?;
+        let failure = failure.filter(|_| !had_failed)?;
         Some(format!(
-            "{problem}; after a minute without a measurement, nothing protects this broker's disks"
+            "{failure}; until a measurement succeeds, this broker copies no new replicas, unless \
+             {DISK_RESERVE_CONFIG} is 0"
         ))
     }
 
-    fn forget_outdated(&mut self, now: MonoTime) {
-        self.last.take_if(|last| now.since(last.started_at) > DiskReport::MAX_AGE);
-    }
-
-    fn store(&mut self, running: RunningMeasurement, usages: Vec<DirectoryUsage>) {
+    fn store(&mut self, running: RunningMeasurement, usages: Vec<MeasuredDirectory>) {
         let RunningMeasurement { started_at, settings, selected, next_cursors, .. } = running;
 
         // The controller cannot choose the directory of a copy, so it must assume the worst one.
         // That need not be the fullest: a small directory can be empty and still lack the room.
-        let room = |usage: &&DirectoryUsage| {
+        let room = |usage: &&MeasuredDirectory| {
             i128::from(usage.space.available_bytes) - i128::from(settings.disk_reserve(usage.space))
         };
         let Some(space) = usages.iter().min_by_key(room).map(|usage| usage.space) else {
             return;
         };
+        let lacks_sizes = usages.iter().any(|usage| usage.replica_bytes.is_none());
 
-        self.full_directories.clear();
+        let full = &mut self.paused.full_directories;
+        full.clear();
         let mut sizes = BTreeMap::new();
         for ((directory, replicas), usage) in running.requests.into_iter().zip(usages) {
             if settings.is_full(usage.space) {
-                self.full_directories.insert(directory);
+                full.insert(directory);
             }
-            sizes.extend(replicas.into_iter().zip(usage.replica_bytes));
+            sizes.extend(replicas.into_iter().zip(usage.replica_bytes.unwrap_or_default()));
         }
 
         let copies = selected.copies.iter().filter_map(|(id, directory)| {
-            let is_paused = self.full_directories.contains(directory);
+            let is_paused = full.contains(directory);
             Some((*id, sizes.get(id).copied().or(is_paused.then_some(0))?, is_paused))
         });
         let led = selected.urgent.iter().chain(&selected.routine);
+        let total_bytes = bytes_to_wire(space.total_bytes);
         let report = DiskReport {
-            total_bytes: bytes_to_wire(space.total_bytes),
+            total_bytes: if lacks_sizes { 0 } else { total_bytes },
             free_bytes: bytes_to_wire(space.available_bytes),
             metadata_end: running.metadata_end.0,
             copies: sizes_to_wire(copies),
             led: sizes_to_wire(led.filter_map(|(id, _)| Some((*id, *sizes.get(id)?, false)))),
+            total_bytes_without_sizes: if lacks_sizes { total_bytes } else { 0 },
             ..Default::default()
         };
-        self.last = Some(Measurement { started_at, report, next_cursors });
+        self.last = Some(Measurement { report, next_cursors });
+        self.last_good_start = Some(started_at);
     }
 
     pub(crate) fn add_to_heartbeat(&mut self, now: MonoTime, request: &mut BrokerHeartbeatRequest) {
-        self.forget_outdated(now);
-        let Some(last) = &mut self.last else {
+        // A report without a measurement makes the repair wait for this broker, but not for ever.
+        let age = self.last_good_start.map(|start| now.since(start));
+        let age = age.filter(|age| *age <= DiskReport::MAX_AGE && !self.is_unsupported);
+        if age.is_none() && !self.is_hung && self.out_of_space.is_empty() {
             return;
-        };
+        }
 
-        last.report.age_ms = now.since(last.started_at).as_millis() as i32;
-        last.report.add_to(&mut request.unknown_tags);
+        let mut empty = DiskReport::default();
+        let report = match self.last.as_mut().zip(age) {
+            Some((last, age)) => {
+                last.report.age_ms = age.as_millis() as i32;
+                self.cursors = last.next_cursors;
+                &mut last.report
+            }
+            None => &mut empty,
+        };
+        let directories = self.out_of_space.iter().take(DiskReport::MAX_DIRECTORIES);
+        report.out_of_space = directories.map(|directory| directory.0).collect();
+        report.is_hung = self.is_hung;
+        report.commits_while_moving = true;
+        report.add_to(&mut request.unknown_tags);
 
         // If this heartbeat is lost, the sizes have their next turn later.
-        last.report.led.clear();
-        self.cursors = last.next_cursors;
+        report.led.clear();
     }
 }
 
@@ -341,12 +362,13 @@ mod tests {
 
         reporter.tick(reporter.next_measurement);
         let (_, running) = reporter.begin([&directory].into_iter(), lists, settings, Offset::ZERO);
-        let replica_bytes = vec![u64::MAX; running.requests[0].1.len()];
-        let usage = DirectoryUsage { space: DiskSpace::of_share(100, 100), replica_bytes };
+        let replica_bytes = Some(vec![u64::MAX; running.requests[0].1.len()]);
+        let usage = MeasuredDirectory { space: DiskSpace::of_share(100, 100), replica_bytes };
         let now = reporter.now + time;
         let warning = reporter.finish(now, running, Ok(Some(vec![usage])));
 
         let mut heartbeat = BrokerHeartbeatRequest::default();
+        reporter.out_of_space = vec![DIRECTORY];
         reporter.add_to_heartbeat(now, &mut heartbeat);
         (warning, DiskReport::find_in(&heartbeat.unknown_tags))
     }
@@ -391,23 +413,9 @@ mod tests {
     }
 
     #[test]
-    fn a_storage_that_measures_slowly_is_rarely_asked() {
+    fn a_storage_that_measures_slowly_spends_half_of_its_time_on_it() {
         let mut reporter = DiskReporter::default();
-        let (warning, _) =
-            measure(&mut reporter, &ReplicaLists::default(), Duration::from_secs(30));
-        assert!(warning.unwrap().contains("has taken 30.0s"));
-        assert_eq!(reporter.deadline(), Some(MonoTime::ZERO + Duration::from_secs(630)));
-    }
-
-    #[test]
-    fn the_unfencing_waits_three_seconds_for_a_measurement_and_copies_wait_for_its_end() {
-        let mut reporter = DiskReporter::default();
-        let _running =
-            reporter.begin([].into_iter(), &Default::default(), Default::default(), Offset::ZERO);
-        assert!(reporter.is_awaiting_first_result());
-
-        reporter.tick(reporter.deadline().unwrap());
-        assert_eq!(reporter.now, MonoTime::ZERO + Duration::from_secs(3));
-        assert!(!reporter.is_awaiting_first_result() && !reporter.accepts_copies(DIRECTORY));
+        measure(&mut reporter, &ReplicaLists::default(), Duration::from_secs(4));
+        assert_eq!(reporter.deadline(), Some(MonoTime::ZERO + Duration::from_secs(8)));
     }
 }

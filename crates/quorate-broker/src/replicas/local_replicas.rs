@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::task::Waker;
 use std::time::Duration;
 
-use quorate_metadata::balancing::{BrokerMark, DISK_RESERVE_CONFIG};
+use quorate_metadata::balancing::{BrokerMark, DISK_RESERVE_CONFIG, OUT_OF_SPACE_CONFIG};
 use quorate_metadata::{
     ConfigKind, ConfigResource, Delta, ImageSection, MetadataImage, Partition, PartitionId,
 };
@@ -24,15 +24,17 @@ use quorate_types::{
 
 use super::disk_reporter::{DiskReporter, ReplicaLists, RunningMeasurement};
 use super::found_replicas::choose_directories;
+use super::hang_detector::{HANG_TIME, HangDetector};
 use super::isr_shrink_log::IsrShrinkLog;
 use super::log_reporter::LogReporter;
 use super::notifications::{Notification, Notifications};
+use super::pending_changes::PendingChanges;
 use super::removals::RemovalContext;
 use super::replica_directory::ReplicaDirectories;
-use super::storage_jobs::{Job, Removal};
+use super::storage_jobs::{CountedJob, Job, Measured, Removal};
 use super::{
-    AssignedReplica, DirectoryUsage, FollowedLeader, PartitionIsr, RemovalReason, ReplicaDirectory,
-    ReplicaRole, ReplicaStorageConfig, SharedIsr, StorageJob, StorageJobResult,
+    AssignedReplica, FollowedLeader, PartitionIsr, ReplicaDirectory, ReplicaRole,
+    ReplicaStorageConfig, SharedIsr, StorageJob, StorageJobResult,
 };
 use crate::clean_shutdown::ClosedReplicas;
 use crate::isr::{CommittedIsr, IsrChange};
@@ -69,8 +71,10 @@ pub(crate) enum ReplicasOutput {
     ReplicaOffline(String),
     /// Log that a replica has less than the last clean stop has left.
     EntriesLost(String),
-    /// Log that a directory is full, or cannot be measured.
+    /// Log that a directory is full or cannot be measured, or that the storage hangs.
     DiskProblem(String),
+    /// The next heartbeat has news on which the controller should act at once.
+    HeartbeatNeeded,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,8 +90,9 @@ enum Phase {
 #[derive(Debug)]
 enum RunningJob {
     Recover,
-    /// Holds the [`ReplicasOutput::Applied`] to emit when the job is done.
-    Assign(ReplicasOutput),
+    /// Holds the [`ReplicasOutput::Applied`] to emit when the job is done, unless opens or
+    /// removals are left for later jobs.
+    Assign(Option<ReplicasOutput>),
     Measure(Box<RunningMeasurement>),
     Close,
 }
@@ -103,6 +108,8 @@ struct Replica {
     role: ReplicaRole,
     /// Whether the storage has recovered this replica, or has received it in an Assign job.
     is_in_storage: bool,
+    /// Whether the storage has received this replica in an Assign job.
+    is_open: bool,
     is_leaderless: bool,
 }
 
@@ -135,11 +142,10 @@ pub struct LocalReplicas {
     incomplete: BTreeSet<PartitionId>,
     pub(crate) log_reporter: LogReporter,
     pub(crate) disk_reporter: DiskReporter,
-    /// The changes for the next Assign.
-    to_remove: Vec<Removal>,
-    to_assign: BTreeSet<PartitionId>,
+    pending: PendingChanges,
     removals: RemovalContext,
     running_job: Option<RunningJob>,
+    hang_detector: HangDetector,
     /// Whether the last job was an Assign, so that a measurement may go before the next one.
     has_just_assigned: bool,
     next_lag_check: Option<MonoTime>,
@@ -177,10 +183,10 @@ impl LocalReplicas {
             incomplete: BTreeSet::new(),
             log_reporter: LogReporter::default(),
             disk_reporter: DiskReporter::default(),
-            to_remove: Vec::new(),
-            to_assign: BTreeSet::new(),
+            pending: PendingChanges::default(),
             removals: RemovalContext::default(),
             running_job: None,
+            hang_detector: HangDetector::default(),
             has_just_assigned: false,
             next_lag_check: None,
             isr_shrinks: IsrShrinkLog::default(),
@@ -265,6 +271,7 @@ impl LocalReplicas {
     pub(crate) fn tick(&mut self, now: MonoTime) {
         self.isr_shrinks.tick(now, self.broker);
         self.disk_reporter.tick(now);
+        self.detect_hang(now);
 
         let max_lag = self.config.max_replica_lag_time;
         if self.phase == Phase::Running && self.next_lag_check.is_none_or(|at| at <= now) {
@@ -277,6 +284,28 @@ impl LocalReplicas {
         self.handle_notifications();
     }
 
+    fn detect_hang(&mut self, now: MonoTime) {
+        let is_busy =
+            matches!(self.running_job, Some(RunningJob::Assign(_) | RunningJob::Measure(_)));
+        let is_hung = self.hang_detector.tick(now, is_busy);
+        if std::mem::replace(&mut self.disk_reporter.is_hung, is_hung) == is_hung {
+            return;
+        }
+
+        self.outputs.push_back(ReplicasOutput::HeartbeatNeeded);
+        if is_hung {
+            // No measurement can renew a budget now, although trims may keep freeing space.
+            self.directories.iter().for_each(|directory| directory.budget().on_measured(0, None));
+
+            let is_measuring = matches!(self.running_job, Some(RunningJob::Measure(_)));
+            let method = if is_measuring { "`measure`" } else { "`assign` or `remove`" };
+            self.outputs.push_back(ReplicasOutput::DiskProblem(format!(
+                "the storage has not returned from {method} for {HANG_TIME:?}, so this broker takes no new \
+                 roles, and may be fenced; check its disks, or restart it"
+            )));
+        }
+    }
+
     fn handle_notifications(&mut self) {
         for notification in self.notifications.take_all() {
             match notification {
@@ -286,6 +315,7 @@ impl LocalReplicas {
                     let output = change.map(|change| ReplicasOutput::ProposeIsr(partition, change));
                     self.outputs.extend(output);
                 }
+                Notification::MeasurementNeeded => self.disk_reporter.request_measurement(),
                 Notification::DirectoryFailed { directory, reason } => {
                     let path = self.directories.path(directory);
                     let output = ReplicasOutput::DirectoryFailed { directory, path, reason };
@@ -369,7 +399,10 @@ impl LocalReplicas {
         }
 
         // Roles are more urgent than a measurement, but a stream of them must not prevent it.
-        let may_measure = self.has_just_assigned || !self.has_changes();
+        // The first measurement precedes all roles, or each restart would let a full disk grow.
+        let may_measure = self.has_just_assigned
+            || self.pending.is_empty()
+            || !self.disk_reporter.has_first_result;
         let (job, running) = match self.phase {
             Phase::Recovering => {
                 let directories = self.directories().cloned().collect();
@@ -379,8 +412,18 @@ impl LocalReplicas {
                 let (job, running) = self.begin_measurement();
                 (job, RunningJob::Measure(Box::new(running)))
             }
-            Phase::Running if self.has_changes() => {
-                (self.take_changes(), RunningJob::Assign(self.applied()))
+            Phase::Running if !self.pending.is_empty() => {
+                let job = self.take_changes();
+                (job, RunningJob::Assign(self.pending.is_empty().then(|| self.applied())))
+            }
+
+            // The next process could not tell why these replicas have left, and would keep them.
+            Phase::Closing if self.pending.has_removals() => {
+                let removed = self.take_removals();
+                (
+                    Job::Assign { roles: Vec::new(), removed, opened: Vec::new() },
+                    RunningJob::Assign(None),
+                )
             }
             Phase::Closing => {
                 let directories = self.directories().cloned().collect();
@@ -390,7 +433,7 @@ impl LocalReplicas {
         };
         self.has_just_assigned = matches!(running, RunningJob::Assign(_));
         self.running_job = Some(running);
-        Some(StorageJob(job))
+        Some(StorageJob(CountedJob { job, calls: self.hang_detector.on_job_started() }))
     }
 
     pub(crate) fn on_job_done(&mut self, now: MonoTime, result: StorageJobResult) {
@@ -401,13 +444,13 @@ impl LocalReplicas {
         }
 
         // A storage may open and repair its logs as late as in `assign`.
-        self.is_repaired |= matches!(self.running_job, Some(RunningJob::Assign(_)));
+        self.is_repaired |= matches!(self.running_job, Some(RunningJob::Assign(Some(_))));
         match self.running_job.take() {
             Some(RunningJob::Recover) if self.phase == Phase::Recovering => {
                 self.on_recovered(result.found);
-                self.is_repaired |= !self.has_changes();
+                self.is_repaired |= self.pending.is_empty();
             }
-            Some(RunningJob::Assign(mut applied)) => {
+            Some(RunningJob::Assign(Some(mut applied))) => {
                 if let ReplicasOutput::Applied { end, is_recovered, .. } = &mut applied {
                     self.applied_end = *end;
                     *is_recovered &= self.incomplete.is_empty();
@@ -418,7 +461,7 @@ impl LocalReplicas {
                 return self.on_measured(now, *running, result.measured);
             }
             Some(RunningJob::Close) => self.phase = Phase::Closed,
-            Some(RunningJob::Recover) | None => {}
+            Some(RunningJob::Recover | RunningJob::Assign(None)) | None => {}
         }
         self.report_if_applied();
     }
@@ -426,7 +469,7 @@ impl LocalReplicas {
     fn begin_measurement(&mut self) -> (Job, RunningMeasurement) {
         let settings = self.image.balancer_settings();
         let in_storage = |id: PartitionId| {
-            let replica = self.replicas.get(&id).filter(|replica| replica.is_in_storage)?;
+            let replica = self.replicas.get(&id).filter(|replica| replica.is_open)?;
             let is_online = self.directories.is_replica_online(id, replica.directory);
             is_online.then_some((id, replica.directory))
         };
@@ -461,22 +504,17 @@ impl LocalReplicas {
     }
 
     /// Pauses the copies into directories that have become full, and resumes the others.
-    fn on_measured(
-        &mut self,
-        now: MonoTime,
-        running: RunningMeasurement,
-        result: Result<Option<Vec<DirectoryUsage>>, String>,
-    ) {
-        let is_first = !self.disk_reporter.has_first_result;
-        let were_full = self.disk_reporter.full_directories.clone();
+    fn on_measured(&mut self, now: MonoTime, running: RunningMeasurement, result: Measured) {
+        let earlier = self.disk_reporter.paused.clone();
         let warning = self.disk_reporter.finish(now, running, result);
         self.outputs.extend(warning.map(ReplicasOutput::DiskProblem));
-        let has_changed = is_first || self.disk_reporter.full_directories != were_full;
-        if !has_changed || self.phase != Phase::Running {
+        self.report_lack_of_space();
+
+        let paused = &self.disk_reporter.paused;
+        if *paused == earlier || self.phase != Phase::Running {
             return;
         }
-
-        for &directory in self.disk_reporter.full_directories.difference(&were_full) {
+        for &directory in paused.full_directories.difference(&earlier.full_directories) {
             self.outputs.push_back(ReplicasOutput::DiskProblem(format!(
                 "the log directory {} has less than its reserve free, so copies into it are paused; free some \
                  space, or lower {DISK_RESERVE_CONFIG}",
@@ -485,6 +523,25 @@ impl LocalReplicas {
         }
         for id in Vec::from_iter(self.unfinished_copies()) {
             self.update_replica(id);
+        }
+    }
+
+    fn report_lack_of_space(&mut self) {
+        let online = self.directories.iter().filter(|directory| !directory.has_failed());
+        let full = online.filter(|directory| directory.is_out_of_space()).map(ReplicaDirectory::id);
+        let earlier = std::mem::replace(&mut self.disk_reporter.out_of_space, full.collect());
+        if self.disk_reporter.out_of_space == earlier {
+            return;
+        }
+
+        self.outputs.push_back(ReplicasOutput::HeartbeatNeeded);
+        for &directory in self.disk_reporter.out_of_space.iter().filter(|id| !earlier.contains(id))
+        {
+            self.outputs.push_back(ReplicasOutput::DiskProblem(format!(
+                "the log directory {} is out of space, so it stores no entries; delete a topic, lower a \
+                 retention, or remove other files",
+                self.directories.path(directory).display()
+            )));
         }
     }
 
@@ -555,6 +612,10 @@ impl LocalReplicas {
             }
             _ => Phase::Closing,
         };
+    }
+
+    pub(crate) fn has_pending_changes(&self) -> bool {
+        !self.pending.is_empty()
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -655,9 +716,9 @@ impl LocalReplicas {
             BTreeSet::from_iter(found.extract_if(.., |(id, _)| !assigned.contains(id)));
         for (id, directory) in unassigned {
             let reason = self.removals.reason_at_start(&self.image, id);
-            self.to_remove.extend(
-                self.directories.get(directory).map(|directory| (id, directory.clone(), reason)),
-            );
+            if let Some(directory) = self.directories.get(directory) {
+                self.pending.remove((id, directory.clone(), reason));
+            }
         }
         found
     }
@@ -684,12 +745,20 @@ impl LocalReplicas {
             let resource = change.resource();
             if resource.kind == ConfigKind::BROKER {
                 // Any node can change its own settings with each heartbeat. Only its address
-                // matters here, and only to its followers.
+                // matters to its followers, and only its space to its leaders.
                 match resource.name.parse().ok().map(NodeId).filter(|id| *id != self.broker) {
                     Some(other) => {
                         let address = delta.after().advertised_address(other);
                         if address != delta.before().advertised_address(other) {
                             moved_nodes.insert(other);
+                        }
+
+                        let space = delta.after().configs().get(resource, OUT_OF_SPACE_CONFIG);
+                        if space != delta.before().configs().get(resource, OUT_OF_SPACE_CONFIG) {
+                            let replicas = delta.after().topics().replicas_on(other);
+                            let led =
+                                replicas.filter(|(_, state)| state.leader == Some(self.broker));
+                            changed.extend(led.map(|(id, _)| id));
                         }
                     }
                     None => affects_all = true,
@@ -702,7 +771,7 @@ impl LocalReplicas {
                 for (id, replica) in self.replicas.range(of_topic) {
                     changed.insert(*id);
                     if self.directories.is_replica_online(*id, replica.directory) {
-                        self.to_assign.insert(*id);
+                        self.pending.assign(*id, replica.is_open);
                     }
                 }
             }
@@ -742,7 +811,7 @@ impl LocalReplicas {
         };
         let named = partition.directory(self.broker);
         if !self.has_replica(id) {
-            let full = &self.disk_reporter.full_directories;
+            let full = &self.disk_reporter.paused.full_directories;
             let directory = self.directories.choose(named, self.image.broker(self.broker), full);
             self.add_replica(id, directory, false);
         }
@@ -763,9 +832,9 @@ impl LocalReplicas {
         // After a failure the storage is only told to stop.
         let is_new = !replica.is_in_storage || replica.leader_epoch != partition.leader_epoch;
         if !is_online && !replica.is_in_storage {
-            self.to_assign.remove(&id);
+            self.pending.cancel_assignment(id);
         } else if has_new_role || (is_online && is_new) {
-            self.to_assign.insert(id);
+            self.pending.assign(id, replica.is_open);
         }
         if replica.leader_epoch != partition.leader_epoch {
             self.log_reporter.remove(id);
@@ -846,7 +915,7 @@ impl LocalReplicas {
         // A copy must not fill the disk that the other replicas need. The broker decides this
         // itself, because the controller may be unreachable, or may not have begun the copy.
         if partition.is_unfinished_copy(self.broker)
-            && !self.disk_reporter.accepts_copies(self.replicas[&id].directory)
+            && self.disk_reporter.paused.contains(self.replicas[&id].directory)
         {
             return ReplicaRole::Idle;
         }
@@ -877,7 +946,8 @@ impl LocalReplicas {
         let current = replica.isr().filter(|_| replica.leader_epoch == partition.leader_epoch);
         let Some(shared) = current else {
             let isr = PartitionIsr::new(self.broker, partition, &self.image, min_isr);
-            return SharedIsr::new(isr, Some((id, self.notifications.clone())));
+            let directory = self.directories.get(replica.directory).cloned();
+            return SharedIsr::new(isr, Some((id, self.notifications.clone())), directory);
         };
 
         let has_ended_proposal = shared.update(|isr| {
@@ -900,6 +970,7 @@ impl LocalReplicas {
             leader_epoch: LeaderEpoch(i32::MIN),
             role: ReplicaRole::Idle,
             is_in_storage,
+            is_open: false,
             is_leaderless: false,
         };
         self.replicas.insert(id, replica);
@@ -911,7 +982,7 @@ impl LocalReplicas {
         };
         self.under_replicated.remove(&id);
         self.misreported.remove(&id);
-        self.to_assign.remove(&id);
+        self.pending.cancel_assignment(id);
         self.closed.0.remove(&id);
         self.incomplete.remove(&id);
         self.log_reporter.remove(id);
@@ -926,30 +997,32 @@ impl LocalReplicas {
             && let Some(directory) = self.directories.get(replica.directory)
         {
             let reason = self.removals.reason_for_change(&self.image, id);
-            self.to_remove.push((id, directory.clone(), reason));
+            self.pending.remove((id, directory.clone(), reason));
         }
     }
 
-    fn has_changes(&self) -> bool {
-        !self.to_remove.is_empty() || !self.to_assign.is_empty()
+    /// Builds the next Assign job.
+    fn take_changes(&mut self) -> Job {
+        let roles = self.pending.take_roles();
+        let removed = self.take_removals();
+        let opened = self.pending.take_opens(removed.len());
+        Job::Assign { roles: self.assign_all(roles), removed, opened: self.assign_all(opened) }
     }
 
-    /// Builds an Assign job with all changes since the previous job.
-    fn take_changes(&mut self) -> Job {
-        let unknown =
-            self.to_remove.iter().filter(|(.., reason)| *reason == RemovalReason::Unknown);
-        let unknown: Vec<_> =
-            unknown.map(|(id, directory, _)| (*id, directory.path().to_owned())).collect();
+    fn take_removals(&mut self) -> Vec<Removal> {
+        let unknown = self.pending.take_unknown();
         if !unknown.is_empty() {
             self.outputs.push_back(ReplicasOutput::UnknownReplicas(unknown));
         }
+        self.pending.take_removals()
+    }
 
-        let changed = std::mem::take(&mut self.to_assign);
-        let mut assigned: Vec<_> = changed.into_iter().filter_map(|id| self.assign(id)).collect();
+    fn assign_all(&mut self, ids: impl IntoIterator<Item = PartitionId>) -> Vec<AssignedReplica> {
+        let mut assigned: Vec<_> = ids.into_iter().filter_map(|id| self.assign(id)).collect();
 
         // Clients wait for the leaders, so leaders are assigned first.
         assigned.sort_by_key(|replica| !matches!(replica.role, ReplicaRole::Leader(_)));
-        Job::Assign { removed: std::mem::take(&mut self.to_remove), assigned }
+        assigned
     }
 
     fn assign(&mut self, id: PartitionId) -> Option<AssignedReplica> {
@@ -959,6 +1032,7 @@ impl LocalReplicas {
         let configs = self.image.configs().values(&ConfigResource::topic(topic_name.clone()));
 
         replica.is_in_storage = true;
+        replica.is_open = true;
         let partition = self.image.topics().partition(id);
         let closed = self.closed.0.get(&id).copied().filter(|_| !self.incomplete.contains(&id));
         Some(AssignedReplica {
@@ -990,7 +1064,7 @@ impl LocalReplicas {
     /// Reports the offset of the image if the storage has nothing left to do for that image.
     fn report_if_applied(&mut self) {
         let is_applying = !matches!(self.running_job, None | Some(RunningJob::Measure(_)));
-        let is_idle = !is_applying && !self.has_changes();
+        let is_idle = !is_applying && self.pending.is_empty();
         if is_idle && matches!(self.phase, Phase::WaitingForRegistration | Phase::Running) {
             self.applied_end = self.image_end;
             self.outputs.push_back(self.applied());

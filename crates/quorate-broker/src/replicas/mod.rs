@@ -10,13 +10,14 @@
 //! | Job | When | Calls |
 //! |---|---|---|
 //! | Recover | once, when the metadata contains the registration of this process | [`recover`](ReplicaStorage::recover) for each directory |
-//! | Assign | replicas were added or removed, or have another role or configuration | [`remove`](ReplicaStorage::remove), then [`assign`](ReplicaStorage::assign) for leaders, then for the others |
-//! | Measure | about once a second, if the storage measures | [`measure`](ReplicaStorage::measure) for each directory |
+//! | Assign | replicas were added or removed, or have another role or configuration | [`assign`](ReplicaStorage::assign) for open replicas, then [`remove`](ReplicaStorage::remove), then `assign` for new replicas; leaders come first |
+//! | Measure | after Recover, and then about once a second | [`measure`](ReplicaStorage::measure) for each directory |
 //! | Close | the broker stops | [`close`](ReplicaStorage::close) for each directory |
 //!
-//! - Changes that arrive during a job are merged into the next job.
-//! - The broker requests unfencing after Recover, the first Assign, and its reports of the logs. It
-//!   also waits up to three seconds for the first measurement.
+//! - Changes that arrive during a job are merged into the next job. A job opens or removes at most
+//!   eight replicas, so that no role waits behind a large new topic. Removals come before opens.
+//! - The broker requests unfencing when all replicas are open, and it has reported their logs.
+//! - If a call of Assign or Measure takes 30 seconds, the broker warns, and tells the controller.
 //! - A heartbeat reports an offset of the metadata only when the jobs up to that offset are done.
 //!   The controller grants a shutdown when all brokers report the offset that has moved the
 //!   leaderships.
@@ -36,7 +37,11 @@
 //!
 //! A directory is *full* if its measurement shows less than the reserve free, which is 10 % by
 //! default. A replica that a reassignment is adding to a full directory is `Idle`, unless it is in
-//! the ISR or the ELR already. Such a replica is also `Idle` until the first measurement has ended.
+//! the ISR or the ELR already. Such a replica is also `Idle` after a failed measurement.
+//!
+//! A directory is [*out of space*](ReplicaDirectory::is_out_of_space) below 2 % or 1 GiB, whichever
+//! is less. Its leaders then refuse appends and hand over, and its followers fetch without storing.
+//! Reads, trims and removals go on.
 //!
 //! # Failed replicas
 //! An error or a panic in `assign`
@@ -81,12 +86,14 @@ mod config;
 pub mod conformance;
 mod disk_reporter;
 mod found_replicas;
+mod hang_detector;
 mod isr_shrink_log;
 mod local_replicas;
 mod log_reporter;
 mod notifications;
 mod partition_isr;
 mod partition_replica;
+mod pending_changes;
 mod removals;
 mod replica_directory;
 mod replica_fetch;
@@ -96,6 +103,7 @@ mod shared_isr;
 mod storage_jobs;
 #[cfg(test)]
 mod tests;
+mod write_budget;
 
 pub use config::ReplicaStorageConfig;
 pub use local_replicas::LocalReplicas;

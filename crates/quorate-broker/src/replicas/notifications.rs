@@ -16,6 +16,7 @@ use crate::clean_shutdown::ClosedReplica;
 #[derive(Debug)]
 pub(super) enum Notification {
     IsrProposed(PartitionId),
+    MeasurementNeeded,
     DirectoryFailed { directory: DirectoryId, reason: String },
     ReplicaClosed { partition: PartitionId, directory: DirectoryId, closed: ClosedReplica },
     ReplicaFailed { partition: PartitionId, directory: DirectoryId, reason: String },

@@ -25,7 +25,9 @@ use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 ///    the removal. The controller may have accepted a proposal long before the leader learns of it
 ///    (KIP-497).
 /// 3. The high watermark does not advance while the ISR is smaller than `min.insync.replicas`. The
-///    replicas that have left such an ISR are in the ELR (KIP-966).
+///    replicas that have left such an ISR are in the ELR (KIP-966). The minimum is capped by the
+///    replicas that are not unfinished copies, so that a move stops no writes. If that cap applies
+///    and is reached, no replica is left for the ELR.
 /// 4. A follower is proposed only at the moment of a fetch, and only if that fetch reaches the high
 ///    watermark and the start of the leader epoch. A new leader's high watermark can be lower than
 ///    the old leader's (KAFKA-7128).
@@ -41,6 +43,9 @@ use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 ///    that follower would otherwise never reach the high watermark (KAFKA-4485, KAFKA-15021). A
 ///    fetch from before the follower was fenced or lagged does not show that it keeps up. Otherwise
 ///    a follower that returns far behind would stop the commits until the next lag check.
+/// 8. A follower that is out of space, and has not stored what its last fetch offered, is removed
+///    at once and does not join. The metadata alone does not count, because an earlier controller
+///    would never clear it.
 ///
 /// # Proposals
 /// | Proposal | Next | When |
@@ -92,6 +97,9 @@ pub struct PartitionIsr {
     isr: NodeList,
     proposal: Option<Proposal>,
     min_isr: usize,
+    /// The followers that are unfinished copies. A copy that has joined the ISR counts as a replica
+    /// until the metadata catches up, because it may be in the ELR by now, which no response says.
+    copies: NodeList,
     /// The limit of the latest lag check.
     max_lag: Duration,
     followers: Vec<Follower>,
@@ -124,6 +132,9 @@ struct Follower {
     registered_epoch: Option<BrokerEpoch>,
     /// Whether the follower is unfenced and not shutting down.
     is_active: bool,
+    is_out_of_space: bool,
+    /// Whether rule 8 has applied at its last fetch.
+    is_refusing: bool,
     last_fetch: Option<Fetch>,
     /// Whether the follower was fenced, or has begun to lag, since its last fetch.
     has_dropped_out: bool,
@@ -164,6 +175,7 @@ impl PartitionIsr {
             isr: partition.isr.clone(),
             proposal: None,
             min_isr,
+            copies: NodeList::new(),
             max_lag: Duration::MAX,
             followers: Vec::new(),
             epoch_start: Offset::ZERO,
@@ -308,9 +320,13 @@ impl PartitionIsr {
         let fetch = Fetch { at: now, broker_epoch, offset, leader_log_end: self.log_end };
         self.followers[index].record_fetch(fetch, self.max_lag);
 
-        // Rules 4 and 5.
+        // Rules 4, 5 and 8.
         let has_committed_records = offset >= self.high_watermark && offset >= self.epoch_start;
-        if has_committed_records && self.followers[index].is_eligible() {
+        if self.followers[index].is_refusing {
+            if self.proposal.is_none() && self.isr.contains(&follower) {
+                self.propose(self.isr.iter().copied().filter(|node| *node != follower).collect());
+            }
+        } else if has_committed_records && self.followers[index].is_eligible() {
             self.propose_member(now, index);
         }
 
@@ -392,6 +408,8 @@ impl PartitionIsr {
         }
         if partition.partition_epoch == self.partition_epoch {
             self.set_replicas(&partition.replicas);
+            let followers = self.followers.iter().map(|follower| follower.id);
+            self.copies = followers.filter(|node| partition.is_unfinished_copy(*node)).collect();
         }
 
         // No follower is proposed here (rule 4): the high watermark may have passed the last fetch
@@ -400,6 +418,7 @@ impl PartitionIsr {
             let broker = image.broker(follower.id);
             follower.registered_epoch = broker.map(|broker| broker.epoch);
             follower.is_active = broker.is_some_and(|broker| broker.is_active());
+            follower.is_out_of_space = image.is_replica_out_of_space(partition, follower.id);
             follower.has_dropped_out |= !follower.is_active;
             follower.is_keeping_up &= follower.is_active;
         }
@@ -441,6 +460,7 @@ impl PartitionIsr {
                 }
                 self.partition_epoch = committed.partition_epoch;
                 self.isr = committed.isr.as_slice().into();
+                self.copies.retain(|copy| !committed.isr.contains(copy));
                 self.proposal = None;
             }
             Err(error) if IsrErrorAction::for_error(*error) == IsrErrorAction::Revert => {
@@ -470,9 +490,9 @@ impl PartitionIsr {
     }
 
     /// A partition with fewer replicas than `min.insync.replicas` needs only as many ISR members as
-    /// it has replicas.
+    /// it has replicas, apart from its unfinished copies.
     fn is_below_min_isr(&self) -> bool {
-        self.isr.len() < self.min_isr.min(self.followers.len() + 1)
+        self.isr.len() < self.min_isr.min(self.followers.len() + 1 - self.copies.len())
     }
 
     fn set_replicas(&mut self, replicas: &[NodeId]) {
@@ -528,7 +548,8 @@ impl PartitionIsr {
         let mut end = self.log_end;
         for follower in &self.followers {
             let may_be_elected = self.isr.contains(&follower.id) || proposed.contains(&follower.id);
-            let is_about_to_join = follower.is_keeping_up && follower.is_eligible();
+            let is_about_to_join =
+                follower.is_keeping_up && follower.is_eligible() && !follower.is_refusing;
             if may_be_elected || is_about_to_join {
                 end = end.min(follower.log_end().unwrap_or(Offset::ZERO));
             }
@@ -544,6 +565,8 @@ impl Follower {
             id,
             registered_epoch: None,
             is_active: false,
+            is_out_of_space: false,
+            is_refusing: false,
             last_fetch: None,
             has_dropped_out: false,
             caught_up_at: None,
@@ -564,6 +587,10 @@ impl Follower {
     }
 
     fn record_fetch(&mut self, fetch: Fetch, max_lag: Duration) {
+        let was_offered =
+            |last: Fetch| last.offset == fetch.offset && last.offset < last.leader_log_end;
+        self.is_refusing = self.is_out_of_space && self.last_fetch.is_some_and(was_offered);
+
         // Rule 7. A fetch from before an outage says nothing about the follower's lag now.
         let has_dropped_out = std::mem::take(&mut self.has_dropped_out);
         let previous = self.last_fetch.replace(fetch).filter(|previous| {

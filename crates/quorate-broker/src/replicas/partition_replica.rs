@@ -10,6 +10,7 @@ use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offse
 
 use super::checked_log::{CheckedLog, invalid_log};
 use super::log_reporter::LogDescription;
+use super::write_budget::Append;
 use super::{
     AssignedReplica, EpochEnd, FetchedData, FollowedLeader, LogEntry, LogPosition, NeededSnapshot,
     PendingReplicaFetch, ReplicaDirectory, ReplicaFetchRequest, ReplicaFetchResponse, ReplicaLog,
@@ -102,6 +103,9 @@ pub enum Unapplied {
 /// 9. A replica that a reassignment adds syncs before each fetch that could add it to the ISR, and
 ///    before it can win an election. The old replica is deleted then, so a power failure could
 ///    otherwise cost entries of any age.
+/// 10. A follower that is [out of space](ReplicaDirectory::is_out_of_space) keeps fetching without
+///     storing, because only fetches tell it how far it may trim. It stores only what it lacks for
+///     a new leader's ISR, without which that leader might serve no reads.
 ///
 /// [`PartitionIsr`](super::PartitionIsr) has the rules for the ISR and the high watermark.
 #[derive(Debug)]
@@ -369,7 +373,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         self.call_log(|log| {
             // A log that a crash leaves shorter than its checkpoint would lose all its entries.
             log.sync()?;
-            log.checked_change(high_watermark, store)?;
+            log.checked_change(high_watermark, |log| retry_if_full(log, store))?;
             check_stored(log.checkpoint().unwrap_or_default(), position)
         })
     }
@@ -394,7 +398,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             if offset <= log.start().offset || !start.is_valid() {
                 return Ok(());
             }
-            log.checked_change(limit, |log| log.trim(start))
+            log.checked_change(limit, |log| retry_if_full(log, |log| log.trim(start)))
         })
     }
 
@@ -428,8 +432,9 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     /// Appends an entry. A client that retries appends its data twice, unless you detect that.
     ///
     /// # Errors
-    /// `NOT_ENOUGH_REPLICAS` if the ISR is smaller than `min.insync.replicas`, or an error of
-    /// [`leader_isr`](Self::leader_isr).
+    /// `NOT_ENOUGH_REPLICAS` if the ISR is smaller than `min.insync.replicas`,
+    /// `KAFKA_STORAGE_ERROR` if the directory is [out of space](ReplicaDirectory::is_out_of_space),
+    /// or an error of [`leader_isr`](Self::leader_isr).
     pub fn append(&mut self, data: Bytes) -> Result<AppendedEntry, ErrorCode> {
         self.append_batch(1, true, |_, _| data)
     }
@@ -487,6 +492,9 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     }
 
     fn append_as_leader(&mut self, isr: &SharedIsr, entries: &[LogEntry]) -> Result<(), ErrorCode> {
+        if !self.directory.admit(Append::Entries, entries) {
+            return Err(ErrorCode::KafkaStorageError);
+        }
         self.call_log(|log| {
             log.checked_append(entries)?;
             log.check_bounds(isr.high_watermark())
@@ -797,6 +805,11 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         if !snapshot.is_valid() || snapshot.last_epoch > Some(self.leader_epoch) {
             return Err(self.refuse_response(format!("a snapshot at {snapshot}")));
         }
+
+        // Rule 10. Without checkpoints, an install only frees space.
+        if self.log.checkpoint().is_some() && self.directory.is_out_of_space() {
+            return Err(ErrorCode::KafkaStorageError);
+        }
         Ok(Some(snapshot))
     }
 
@@ -827,8 +840,9 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             last_epoch = Some(entry.epoch);
         }
 
-        self.call_log(|log| log.checked_append(&entries))?;
-        if end >= high_watermark {
+        let admitted = self.admit_fetched(&entries, high_watermark);
+        self.call_log(|log| log.checked_append(admitted))?;
+        if self.log.end() >= high_watermark {
             self.install_count = 0;
             self.sync_unfinished_copy()?;
         }
@@ -836,7 +850,26 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         // Rule 5.
         let high_watermark = high_watermark.min(self.log.end()).max(self.high_watermark);
         self.high_watermark = high_watermark;
-        self.call_log(|log| log.check_bounds(high_watermark))
+        self.call_log(|log| log.check_bounds(high_watermark))?;
+
+        // The error makes the caller pause before its next fetch.
+        if admitted.len() < entries.len() { Err(ErrorCode::KafkaStorageError) } else { Ok(()) }
+    }
+
+    /// Rule 10. Returns the first of the entries, for which the directory has room.
+    fn admit_fetched<'a>(&self, entries: &'a [LogEntry], high_watermark: Offset) -> &'a [LogEntry] {
+        if self.directory.admit(Append::Entries, entries) {
+            return entries;
+        }
+
+        // If the leader has committed more than this log has, it has an ISR without this replica.
+        let is_needed = self.log.end() >= high_watermark;
+        let fits = |entry: &&LogEntry| {
+            let is_tail = is_needed && entry.epoch < self.leader_epoch;
+            let append = if is_tail { Append::Tail } else { Append::Entries };
+            self.directory.admit(append, std::slice::from_ref(entry))
+        };
+        &entries[..entries.iter().take_while(fits).count()]
     }
 
     /// Rule 9.
@@ -907,6 +940,20 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             self.high_watermark
         );
     }
+}
+
+/// Makes a change that is meant to free space. If it finds no room itself and has changed nothing,
+/// its error is temporary, so that the node keeps running until something else frees space.
+fn retry_if_full<L: ReplicaLog>(
+    log: &mut L,
+    change: impl FnOnce(&mut L) -> io::Result<()>,
+) -> io::Result<()> {
+    let bounds = |log: &L| (log.start(), log.checkpoint(), log.end());
+    let before = bounds(log);
+    change(log).map_err(|error| {
+        let is_temporary = error.kind() == io::ErrorKind::StorageFull && bounds(log) == before;
+        if is_temporary { io::Error::new(io::ErrorKind::ResourceBusy, error) } else { error }
+    })
 }
 
 fn entry_end(offset: Offset, count: i32) -> Result<Offset, ErrorCode> {

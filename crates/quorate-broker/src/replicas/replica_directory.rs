@@ -7,10 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_metadata::{BrokerRegistration, PartitionId};
 use quorate_types::DirectoryId;
 
+use super::LogEntry;
 use super::notifications::{Notification, Notifications};
+use super::write_budget::{Append, WriteBudget};
 use crate::clean_shutdown::ClosedReplica;
 
 /// One of `log.dirs`. Clones refer to the same directory, and can be used on any thread.
@@ -24,6 +27,7 @@ struct Shared {
     has_failed: AtomicBool,
     /// Why the directory or one of its replicas has first failed.
     first_failure: OnceLock<String>,
+    budget: Mutex<WriteBudget>,
     notifications: Notifications,
 }
 
@@ -40,6 +44,7 @@ impl ReplicaDirectory {
             was_closed_cleanly,
             has_failed: AtomicBool::new(false),
             first_failure: OnceLock::new(),
+            budget: Mutex::default(),
             notifications,
         }))
     }
@@ -94,6 +99,36 @@ impl ReplicaDirectory {
         let reason = reason.to_string();
         self.0.first_failure.get_or_init(|| format!("{partition}: {reason}"));
         self.0.notifications.push(Notification::ReplicaFailed { partition, directory, reason });
+    }
+
+    /// Whether a measurement has found the directory
+    /// [out of space](quorate_types::DiskSpace::is_out_of_space), and none has found room since.
+    ///
+    /// A [`PartitionReplica`](super::PartitionReplica) then stores no entries, and
+    /// [`SharedIsr::check_append`](super::SharedIsr::check_append) fails. If you replicate in your
+    /// own way, let your followers store nothing either.
+    pub fn is_out_of_space(&self) -> bool {
+        self.budget().is_out_of_space()
+    }
+
+    pub(super) fn budget(&self) -> MutexGuard<'_, WriteBudget> {
+        self.0.budget.lock()
+    }
+
+    /// Returns whether the directory has room for these entries, and then counts them.
+    pub(super) fn admit(&self, append: Append, entries: &[LogEntry]) -> bool {
+        // The size of the struct stands for the header that a log adds.
+        let bytes = entries.iter().map(|entry| (size_of::<LogEntry>() + entry.data.len()) as u64);
+
+        let mut budget = self.budget();
+        let is_admitted = entries.is_empty() || budget.admit(append, bytes.sum());
+        let needs_measurement = budget.take_measurement_request();
+        drop(budget);
+
+        if needs_measurement {
+            self.0.notifications.push(Notification::MeasurementNeeded);
+        }
+        is_admitted
     }
 
     pub(super) fn on_replica_closed(&self, partition: PartitionId, closed: ClosedReplica) {

@@ -85,14 +85,17 @@ pub trait ReplicaStorage: Send {
     /// Measures the space of a directory, and the sizes of `replicas`, which are assigned to it.
     ///
     /// With these numbers, the controller's repair fills no disk and sees the progress of its
-    /// copies, and the broker pauses copies into a full directory. The default returns `None`,
-    /// which means that this storage measures nothing. If the first call returns `None`, the broker
-    /// makes no further calls.
+    /// copies, the broker pauses copies into a full directory, and it stores no entries in one that
+    /// is [out of space](ReplicaDirectory::is_out_of_space).
     ///
-    /// The broker calls this method before it is unfenced, and then about once a second, with up to
-    /// a few hundred replicas. Assignments wait meanwhile, so do not walk through large trees of
-    /// files, and take no lock that is held during a sync. After a slow call, the broker asks about
-    /// fewer replicas. After a call of more than three seconds, it pauses for twenty times as long.
+    /// The default returns `None`. A broker that `BrokerSpec` runs on Linux then measures the disk
+    /// itself, and reports no sizes. Any other broker receives the repair's copies only if the
+    /// reserve is 0.
+    ///
+    /// The broker calls this method before the first `assign`, and then about once a second, with
+    /// up to a few hundred replicas. Assignments wait meanwhile, so do not walk through large trees
+    /// of files, and take no lock that is held during a sync. After a slow call, the broker asks
+    /// about fewer replicas.
     ///
     /// `Vfs::space_within` of `quorate-storage` measures the space. Call it after you have read the
     /// sizes, so that the space includes all their bytes. Brokers that share a disk must each
@@ -100,8 +103,8 @@ pub trait ReplicaStorage: Send {
     /// bytes.
     ///
     /// # Errors
-    /// If the measurement has failed. Nothing goes offline. After a minute without a good
-    /// measurement, the controller treats the broker as one that measures nothing.
+    /// If the measurement has failed. Nothing goes offline, but until the next good measurement the
+    /// broker pauses its copies, and receives no new ones.
     fn measure(
         &mut self,
         directory: &ReplicaDirectory,
@@ -177,7 +180,7 @@ pub enum ReplicaRole {
     Follower(FollowedLeader),
     /// The replica neither leads nor follows: the partition has no leader, the broker is shutting
     /// down or has lost its registration, or the replica or its directory has failed. A replica
-    /// that is being added is also idle while its directory is full.
+    /// that is being added is also idle while its directory is full, or cannot be measured.
     Idle,
 }
 

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use quorate_metadata::PartitionId;
 use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset};
 
-use super::PartitionIsr;
 use super::notifications::{Notification, Notifications};
+use super::{PartitionIsr, ReplicaDirectory};
 
 /// The [`PartitionIsr`] of a leader epoch, usable from any thread. Clones are equal and refer to
 /// the same state.
@@ -32,6 +32,8 @@ struct Shared {
     state: Mutex<State>,
     /// The broker that sends the proposals.
     broker: Option<(PartitionId, Notifications)>,
+    /// The directory of the leader's replica.
+    directory: Option<ReplicaDirectory>,
 }
 
 struct State {
@@ -58,9 +60,13 @@ impl Stage {
 }
 
 impl SharedIsr {
-    pub(super) fn new(isr: PartitionIsr, broker: Option<(PartitionId, Notifications)>) -> Self {
+    pub(super) fn new(
+        isr: PartitionIsr,
+        broker: Option<(PartitionId, Notifications)>,
+        directory: Option<ReplicaDirectory>,
+    ) -> Self {
         let state = Mutex::new(State { isr, waiters: Default::default(), next_waiter: 0 });
-        SharedIsr(Arc::new(Shared { state, broker }))
+        SharedIsr(Arc::new(Shared { state, broker, directory }))
     }
 
     /// See [`PartitionIsr::start`].
@@ -94,9 +100,14 @@ impl SharedIsr {
     /// See [`PartitionIsr::check_append`].
     ///
     /// # Errors
-    /// The error for the response.
+    /// The error for the response, which is `KAFKA_STORAGE_ERROR` if the leader's directory is
+    /// [out of space](ReplicaDirectory::is_out_of_space).
     pub fn check_append(&self, needs_min_isr: bool) -> Result<(), ErrorCode> {
-        self.0.state.lock().isr.check_append(needs_min_isr)
+        self.0.state.lock().isr.check_append(needs_min_isr)?;
+        if self.0.directory.as_ref().is_some_and(ReplicaDirectory::is_out_of_space) {
+            return Err(ErrorCode::KafkaStorageError);
+        }
+        Ok(())
     }
 
     /// See [`PartitionIsr::on_append`].
@@ -208,7 +219,7 @@ impl SharedIsr {
 /// An ISR without a broker, for tests and benchmarks of a storage. Its members never change.
 impl From<PartitionIsr> for SharedIsr {
     fn from(isr: PartitionIsr) -> SharedIsr {
-        SharedIsr::new(isr, None)
+        SharedIsr::new(isr, None, None)
     }
 }
 

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
+use std::path::Path;
 
 use quorate_metadata::PartitionId;
-use quorate_types::{DirectoryId, catch_panic};
+use quorate_types::{DirectoryId, DiskSpace, catch_panic};
 
+use super::hang_detector::CallCounter;
 use super::{
     AssignedReplica, DirectoryUsage, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
 };
@@ -15,17 +17,35 @@ use super::{
 /// which issues no other job until then. The [module](super) lists the jobs.
 #[derive(Debug)]
 #[must_use = "the broker waits for the result"]
-pub struct StorageJob(pub(super) Job);
+pub struct StorageJob(pub(super) CountedJob);
+
+#[derive(Debug)]
+pub(super) struct CountedJob {
+    pub job: Job,
+    pub calls: CallCounter,
+}
 
 #[derive(Debug)]
 pub(super) enum Job {
     Recover { directories: Vec<ReplicaDirectory>, assigned: BTreeSet<PartitionId> },
-    Assign { removed: Vec<Removal>, assigned: Vec<AssignedReplica> },
+    Assign { roles: Vec<AssignedReplica>, removed: Vec<Removal>, opened: Vec<AssignedReplica> },
     Measure { directories: Vec<(ReplicaDirectory, Vec<PartitionId>)> },
     Close { directories: Vec<ReplicaDirectory> },
 }
 
 pub(super) type Removal = (PartitionId, ReplicaDirectory, RemovalReason);
+
+/// The measurement of one directory.
+#[derive(Debug)]
+pub(super) struct MeasuredDirectory {
+    pub space: DiskSpace,
+    /// `None` if the storage measures nothing itself.
+    pub replica_bytes: Option<Vec<u64>>,
+}
+
+/// What Measure has found in each of its directories, or why it has failed. `None` if nothing can
+/// be measured.
+pub(super) type Measured = Result<Option<Vec<MeasuredDirectory>>, String>;
 
 /// The result of a [`StorageJob`].
 #[derive(Debug)]
@@ -35,16 +55,14 @@ pub struct StorageJobResult {
     pub(super) found: Vec<(PartitionId, DirectoryId)>,
     /// The replicas that Assign has asked to describe their logs.
     pub(super) described: Vec<AssignedReplica>,
-    /// What Measure has found in each of its directories, or why it has failed. `None` if the
-    /// storage measures nothing.
-    pub(super) measured: Result<Option<Vec<DirectoryUsage>>, String>,
+    pub(super) measured: Measured,
 }
 
 impl StorageJob {
     /// Whether this job assigns and removes replicas. The other jobs measure, recover or close the
     /// storage. Recovering and closing can take much longer.
     pub fn is_assignment(&self) -> bool {
-        matches!(self.0, Job::Assign { .. })
+        matches!(self.0.job, Job::Assign { .. })
     }
 
     /// Calls the methods of `storage` that this job requires, and blocks until they have returned.
@@ -53,11 +71,26 @@ impl StorageJob {
     /// [fails its replica](ReplicaDirectory::fail_replica), and any other call except `measure`
     /// [fails its directory](ReplicaDirectory::fail). The remaining calls are still made.
     pub fn run(self, storage: &mut dyn ReplicaStorage) -> StorageJobResult {
+        self.run_with_disk(storage, |_, space| Ok(space))
+    }
+
+    /// Like [`run`](Self::run), for a driver that knows the disk of the directories.
+    ///
+    /// After each [`measure`](ReplicaStorage::measure), `check_disk` receives the directory's path
+    /// and the space that the storage has found, if any. It returns the space that counts. Pass
+    /// `keep_ballast` of `quorate-storage`, as `BrokerSpec` does. That function measures the disk
+    /// of a storage that does not, and keeps the room that a full broker needs for a restart.
+    pub fn run_with_disk(
+        self,
+        storage: &mut dyn ReplicaStorage,
+        mut check_disk: impl FnMut(&Path, Option<DiskSpace>) -> io::Result<Option<DiskSpace>>,
+    ) -> StorageJobResult {
+        let CountedJob { job, calls } = self.0;
         let mut found = Vec::new();
         let mut described = Vec::new();
         let mut measured = Ok(None);
 
-        match self.0 {
+        match job {
             Job::Recover { directories, assigned } => {
                 for directory in &directories {
                     let recover = || storage.recover(directory, &assigned);
@@ -66,23 +99,34 @@ impl StorageJob {
                     found.extend(replicas.map(|partition| (partition, directory.id())));
                 }
             }
-            Job::Assign { removed, assigned } => {
-                // A new topic can have the name of a removed topic, so removals come first.
+            Job::Assign { roles, removed, opened } => {
+                for replica in &roles {
+                    calls.count();
+                    assign(storage, replica);
+                }
+
+                // A new topic can have the name of a removed topic, so removals come before opens.
                 for (partition, directory, reason) in &removed {
+                    calls.count();
                     let remove = || storage.remove(*partition, directory, *reason);
                     call(directory, format_args!("remove {partition}"), remove);
                 }
-
-                for replica in assigned {
-                    assign(storage, &replica);
-                    if replica.description.is_some() {
-                        described.push(replica);
-                    }
+                for replica in &opened {
+                    calls.count();
+                    assign(storage, replica);
                 }
+
+                let assigned = roles.into_iter().chain(opened);
+                described.extend(assigned.filter(|replica| replica.description.is_some()));
             }
             Job::Measure { directories } => {
-                let each = directories.iter();
-                measured = each.map(|(directory, ids)| measure(storage, directory, ids)).collect();
+                // Each directory needs its budget, also if an earlier one has failed.
+                let mut results = Vec::new();
+                for (directory, ids) in &directories {
+                    calls.count();
+                    results.push(measure(storage, &mut check_disk, directory, ids));
+                }
+                measured = results.into_iter().collect();
             }
             Job::Close { directories } => {
                 for directory in &directories {
@@ -122,22 +166,38 @@ fn assign(storage: &mut dyn ReplicaStorage, replica: &AssignedReplica) {
 
 fn measure(
     storage: &mut dyn ReplicaStorage,
+    check_disk: impl FnOnce(&Path, Option<DiskSpace>) -> io::Result<Option<DiskSpace>>,
     directory: &ReplicaDirectory,
     replicas: &[PartitionId],
-) -> Result<Option<DirectoryUsage>, String> {
-    let usage = catch_failure(|| match storage.measure(directory, replicas)? {
-        Some(usage) if usage.replica_bytes.len() != replicas.len() => {
-            let (returned, requested) = (usage.replica_bytes.len(), replicas.len());
-            Err(io::Error::other(format!(
-                "it has returned {returned} sizes for {requested} replicas"
-            )))
-        }
-        Some(usage) if usage.space.total_bytes == 0 => Err(io::Error::other("its capacity is 0")),
-        usage => Ok(usage),
+) -> Result<Option<MeasuredDirectory>, String> {
+    let written = directory.budget().written();
+    let measured = catch_failure(|| {
+        let usage = storage.measure(directory, replicas)?;
+        usage.iter().try_for_each(|usage| check_usage(usage, replicas.len()))?;
+
+        let space = check_disk(directory.path(), usage.as_ref().map(|usage| usage.space))?;
+        let replica_bytes = usage.map(|usage| usage.replica_bytes);
+        Ok(space.map(|space| MeasuredDirectory { space, replica_bytes }))
     });
-    usage.map_err(|reason| {
+
+    let space = measured.as_ref().ok().and_then(|measured| Some(measured.as_ref()?.space));
+    directory.budget().on_measured(written, space);
+    measured.map_err(|reason| {
         format!("the storage could not measure {}: {reason}", directory.path().display())
     })
+}
+
+fn check_usage(usage: &DirectoryUsage, requested: usize) -> io::Result<()> {
+    let returned = usage.replica_bytes.len();
+    if returned != requested {
+        return Err(io::Error::other(format!(
+            "it has returned {returned} sizes for {requested} replicas"
+        )));
+    }
+    if usage.space.total_bytes == 0 {
+        return Err(io::Error::other("its capacity is 0"));
+    }
+    Ok(())
 }
 
 /// Makes one call to the storage. If the call fails, marks the directory as failed and returns
@@ -158,10 +218,11 @@ fn catch_failure<T>(work: impl FnOnce() -> io::Result<T>) -> Result<T, String> {
 
 impl fmt::Display for StorageJob {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
+        match &self.0.job {
             Job::Recover { assigned, .. } => write!(f, "recover {} replicas", assigned.len()),
-            Job::Assign { removed, assigned } => {
-                write!(f, "remove {} and assign {} replicas", removed.len(), assigned.len())
+            Job::Assign { roles, removed, opened } => {
+                let assigned = roles.len() + opened.len();
+                write!(f, "remove {} and assign {assigned} replicas", removed.len())
             }
             Job::Measure { .. } => f.write_str("measure"),
             Job::Close { .. } => f.write_str("close"),

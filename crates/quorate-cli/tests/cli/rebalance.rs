@@ -89,6 +89,9 @@ impl EmbeddedBrokers {
         let mut cluster =
             EmbeddedBrokers { brokers: BTreeMap::new(), controller, broker_address: String::new() };
         brokers.iter().for_each(|id| cluster.start_broker(*id));
+
+        // Otherwise the repair would depend on how full this machine's disk is.
+        cluster.succeed("configs --cluster --set quorate.balancer.disk.reserve.percent=0");
         cluster
     }
 
@@ -589,6 +592,6 @@ fn health_names_an_empty_broker_and_a_continuous_run_leaves_the_rebalancing_to_t
     cluster.wait_for_output("waiting for the controller");
 
     let text = cluster.succeed("health");
-    assert!(text.contains("cannot protect the disks of broker(s) 2, 3"), "{text}");
+    assert!(text.contains("Broker 3 has no replicas. It is filled in "), "{text}");
     assert_eq!(cluster.image().drain_progress(NodeId(3)).replicas, 0);
 }

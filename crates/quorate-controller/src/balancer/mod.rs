@@ -288,15 +288,23 @@ fn refresh_if_due(
     settings: &BalancerSettings,
 ) -> Result<(), EarlyReturn> {
     let now = proposal.now();
-    let soft = proposal.soft_state_mut();
-    if now < soft.balancer.next_refresh {
+    if now < proposal.soft_state().balancer.next_refresh {
         return Ok(());
     }
+    let image = proposal.state().clone();
+    let soft = proposal.soft_state_mut();
     soft.balancer.next_refresh = now + IDLE_INTERVAL;
 
-    let disks = soft.managers.disks.iter(now);
-    soft.balancer.status.disks =
-        disks.map(|(id, disk)| (id, DiskStatus::new(disk, settings))).collect();
+    let reported = &soft.managers.disks;
+    let status = &mut soft.balancer.status;
+    let brokers = || image.brokers().filter(|broker| broker.worker.is_none());
+    let silent =
+        brokers().filter(|broker| broker.is_active() && reported.is_silent(broker.id, now));
+    status.silent_brokers = silent.map(|broker| broker.id).collect();
+    status.hung_brokers =
+        brokers().map(|broker| broker.id).filter(|id| reported.is_hung(*id, now)).collect();
+    status.disks =
+        reported.iter(now).map(|(id, disk)| (id, DiskStatus::new(disk, settings))).collect();
     repair::remove_obsolete_deaths(proposal)
 }
 

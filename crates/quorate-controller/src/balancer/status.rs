@@ -42,6 +42,11 @@ pub struct BalancerStatus {
     pub repair: RepairStatus,
     /// The brokers that report their disks, as of the last second.
     pub disks: BTreeMap<NodeId, DiskStatus>,
+    /// The running brokers that cannot measure their disks. They receive replicas only if the
+    /// reserve is 0.
+    pub silent_brokers: Vec<NodeId>,
+    /// The brokers whose storage has not returned from a call for half a minute.
+    pub hung_brokers: Vec<NodeId>,
 }
 
 /// What a broker has last reported about its disks.
@@ -90,6 +95,9 @@ pub struct RepairStatus {
     /// The brokers that are down but not dead yet, with the time until their repair begins. Empty
     /// during an outage.
     pub countdowns: BTreeMap<NodeId, Duration>,
+    /// The brokers without replicas that have not run for the repair's delay, with the time until
+    /// the rebalancing may fill each. Empty without the rebalancing.
+    pub fill_countdowns: BTreeMap<NodeId, Duration>,
     /// The number of new replicas that are catching up.
     pub copy_count: usize,
     /// How long this active controller has waited for the oldest of them.
@@ -175,6 +183,8 @@ pub enum WaitReason {
     SlowCopy,
     /// The balancer is paused.
     Paused,
+    /// No broker that could receive the replica reports its disk.
+    NoMeasurement,
 }
 
 impl WaitReason {
@@ -182,7 +192,7 @@ impl WaitReason {
     /// its own, which often ends when a broker returns.
     pub fn needs_operator(self) -> bool {
         use WaitReason::*;
-        matches!(self, NoReceiver | NoRoom | PlacerFailed | Paused)
+        matches!(self, NoReceiver | NoRoom | NoMeasurement | PlacerFailed | Paused)
     }
 
     /// Whether such waits are part of every large repair, and so are not logged.
@@ -296,6 +306,12 @@ impl fmt::Display for WaitReason {
             WaitReason::NoReceiver => "another broker that has no mark and that the placer allows",
             WaitReason::NoRoom => {
                 return write!(f, "room; add a broker, free some space, or lower {DISK_RESERVE_CONFIG}");
+            }
+            WaitReason::NoMeasurement => {
+                return write!(
+                    f,
+                    "a broker that reports its disk; to copy without that guard, set {DISK_RESERVE_CONFIG} to 0"
+                );
             }
             WaitReason::NoReport => "the report of a size or of a disk",
             WaitReason::PlanFull => "the next plan",

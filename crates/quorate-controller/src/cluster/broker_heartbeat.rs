@@ -4,7 +4,7 @@
 //!    happens once.
 //! 2. The broker's partitions are updated for that state, in steps.
 //! 3. Replicas in failed directories leave their ISRs, in steps.
-//! 4. A change of the cordoned directories is written.
+//! 4. A change of the cordoned directories is written, and leaders without space hand over.
 //!
 //! The response waits for the commit of all earlier records, with one exception. A broker that is
 //! unfenced and stays so does not wait for the steps of a long operation, if its registration is
@@ -26,6 +26,7 @@ use quorate_types::{BrokerEpoch, ErrorCode, MonoTime, NodeId, Offset};
 
 use super::ClusterControlManager;
 use super::broker_settings::{push_config, push_corrected_settings};
+use super::storage_reports::{handle_disk_report, must_fence_hung_broker};
 use crate::context::{ControllerContext, ManagerProposal, check_broker_epoch};
 use crate::error::ApiError;
 use crate::heartbeat::{BrokerControlState, has_applied_registration};
@@ -136,8 +137,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
                 let applied = Offset::from_wire(request.current_metadata_offset);
                 proposal.managers_mut().sessions.record_heartbeat(id, epoch, received_at, applied);
                 proposal.managers_mut().assignment_senders.on_heartbeat(request);
-                let image = proposal.image().clone();
-                proposal.managers_mut().disks.on_heartbeat(&image, request, received_at);
+                handle_disk_report(proposal, request, received_at)?;
                 push_corrected_settings(proposal, request)?;
                 self.replication.handle_log_reports(proposal, request, was_fenced)?;
                 start_state_change(proposal, request, was_fenced)?
@@ -156,6 +156,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         // An outdated heartbeat must not overwrite the directories of a newer heartbeat.
         if !is_outdated {
             update_cordoned_directories(proposal, request)?;
+            self.replication.hand_over_leaders_without_space(proposal, id)?;
         }
 
         if next_state == BrokerControlState::Unfenced && !was_fenced {
@@ -231,7 +232,9 @@ fn start_state_change<C: ControllerContext>(
     let id = NodeId(request.broker_id);
     let epoch = BrokerEpoch(request.broker_epoch);
     let sessions = &proposal.managers().sessions;
-    let next_state = sessions.next_control_state(proposal.image(), request);
+    let want_fence = request.want_fence || must_fence_hung_broker(proposal, id, was_fenced);
+    let is_hung = |other| proposal.managers().disks.is_hung(other, proposal.now());
+    let next_state = sessions.next_control_state(proposal.image(), request, want_fence, is_hung);
     let state = sessions.broker_control_state(id, was_fenced);
     let changes = next_state != state;
     if changes {

@@ -23,8 +23,9 @@ use std::time::Duration;
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::ConfigKind;
 use quorate_metadata::balancing::{
-    BROKER_CONFIGS, REGISTERED_ADDRESS_CONFIG, REGISTERED_LABELS_CONFIG, REGISTERED_WEIGHT_CONFIG,
-    UNREGISTERED_SINCE_CONFIG, broker_resource, check_config, registered_configs,
+    BROKER_CONFIGS, OUT_OF_SPACE_CONFIG, REGISTERED_ADDRESS_CONFIG, REGISTERED_LABELS_CONFIG,
+    REGISTERED_WEIGHT_CONFIG, UNREGISTERED_SINCE_CONFIG, broker_resource, check_config,
+    registered_configs,
 };
 use quorate_metadata::shards::FIRST_DRAWN_ID;
 use quorate_protocol::extensions::{BrokerLabels, Extension};
@@ -81,6 +82,7 @@ pub(super) fn push_unregistration<C: ControllerContext>(
     epoch: BrokerEpoch,
 ) -> Result<(), EarlyReturn> {
     proposal.push_metadata(unregister_broker_record(id, epoch))?;
+    push_config(proposal, id, OUT_OF_SPACE_CONFIG, None)?;
     push_config(proposal, id, REGISTERED_LABELS_CONFIG, None)?;
     push_config(proposal, id, REGISTERED_ADDRESS_CONFIG, None)?;
     push_config(proposal, id, REGISTERED_WEIGHT_CONFIG, None)

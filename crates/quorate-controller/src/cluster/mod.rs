@@ -50,6 +50,7 @@ mod fence;
 mod listeners;
 mod program_level;
 mod routing;
+mod storage_reports;
 mod worker_heartbeat;
 mod worker_maintenance;
 

@@ -7,7 +7,9 @@ use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_config::node::{DynamicScope, check_dynamic_config};
 use quorate_engine::EarlyReturn;
 use quorate_metadata::authorizer::ClientAuthorizer;
-use quorate_metadata::balancing::{DEAD_CONFIG, LABELS_CONFIG, WEIGHT_CONFIG, is_balancing_config};
+use quorate_metadata::balancing::{
+    DEAD_CONFIG, LABELS_CONFIG, OUT_OF_SPACE_CONFIG, WEIGHT_CONFIG, is_balancing_config,
+};
 use quorate_metadata::{AclOperation, ConfigKind, ConfigResource, MetadataImage};
 use quorate_placement::LabelPlacer;
 use quorate_protocol::messages::alter_configs::{
@@ -329,6 +331,12 @@ fn check_protected_values(
             let message = format!(
                 "Only the controller sets {name}, and removes it when the broker returns. To move \
                  a broker's replicas now, drain the broker."
+            );
+            return Err(ApiError::new(ErrorCode::InvalidConfig, message));
+        }
+        if name == OUT_OF_SPACE_CONFIG {
+            let message = format!(
+                "Only the controller sets {name}, and removes it when the broker has room."
             );
             return Err(ApiError::new(ErrorCode::InvalidConfig, message));
         }

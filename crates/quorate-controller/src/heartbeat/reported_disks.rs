@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_metadata::{MetadataImage, PartitionId};
-use quorate_protocol::extensions::{DiskReport, Extension, TopicSizes};
-use quorate_protocol::messages::BrokerHeartbeatRequest;
+use quorate_protocol::extensions::{DiskReport, TopicSizes};
 use quorate_protocol::records::MetadataRecord;
 use quorate_types::{DiskSpace, MonoTime, NodeId, Offset, TopicId};
 
@@ -20,10 +19,20 @@ const UNKNOWN_SIZE: u64 = u64::MAX;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ReportedDisks {
     active_since: MonoTime,
-    /// The brokers that have sent a heartbeat, with the report of their last one.
-    brokers: im::OrdMap<NodeId, Option<Arc<ReportedDisk>>>,
+    /// The brokers that have sent a heartbeat.
+    brokers: im::OrdMap<NodeId, LastHeartbeat>,
     /// The size of each partition on its leader, by the partition's index.
     sizes: im::OrdMap<TopicId, Arc<Vec<u64>>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct LastHeartbeat {
+    received_at: MonoTime,
+    disk: Option<Arc<ReportedDisk>>,
+    /// Whether the broker has had a measurement within a minute, or has just begun to measure.
+    can_measure: bool,
+    is_hung: bool,
+    commits_while_moving: bool,
 }
 
 /// One measurement of a broker.
@@ -34,6 +43,8 @@ pub(crate) struct ReportedDisk {
     /// The measurement includes the effects of all records before this offset.
     pub metadata_end: Offset,
     measured_at: MonoTime,
+    /// Whether the broker also measures its replicas.
+    pub has_sizes: bool,
     /// The broker may have more copies than fit into its report.
     pub copies: BTreeMap<PartitionId, ReportedCopy>,
 }
@@ -49,14 +60,38 @@ impl ReportedDisks {
         ReportedDisks { active_since: now, brokers: im::OrdMap::new(), sizes: im::OrdMap::new() }
     }
 
-    /// Whether this controller is so new that it cannot tell yet if the broker reports.
-    pub(crate) fn is_unheard(&self, broker: NodeId, now: MonoTime) -> bool {
-        !self.brokers.contains_key(&broker) && now.since(self.active_since) <= DiskReport::MAX_AGE
+    /// Whether the broker neither has a usable measurement, nor may be about to send one.
+    pub(crate) fn is_silent(&self, broker: NodeId, now: MonoTime) -> bool {
+        self.is_hung(broker, now)
+            || (self.get(broker, now).is_none() && !self.is_awaited(broker, now))
+    }
+
+    /// A new controller cannot tell before the broker's first heartbeat.
+    fn is_awaited(&self, broker: NodeId, now: MonoTime) -> bool {
+        if self.brokers.contains_key(&broker) {
+            return self.recent_heartbeat(broker, now).is_some_and(|last| last.can_measure);
+        }
+        now.since(self.active_since) <= DiskReport::MAX_AGE
+    }
+
+    /// Whether a call of the broker's storage does not return, so that the broker takes no roles.
+    pub(crate) fn is_hung(&self, broker: NodeId, now: MonoTime) -> bool {
+        self.recent_heartbeat(broker, now).is_some_and(|last| last.is_hung)
+    }
+
+    /// Whether the broker, as a leader, keeps committing while a partition with fewer replicas than
+    /// its minimum ISR moves.
+    pub(crate) fn commits_while_moving(&self, broker: NodeId) -> bool {
+        self.brokers.get(&broker).is_some_and(|last| last.commits_while_moving)
+    }
+
+    fn recent_heartbeat(&self, broker: NodeId, now: MonoTime) -> Option<&LastHeartbeat> {
+        self.brokers.get(&broker).filter(|last| now.since(last.received_at) <= DiskReport::MAX_AGE)
     }
 
     /// The broker's measurement, unless it has none or has only an outdated one.
     pub(crate) fn get(&self, broker: NodeId, now: MonoTime) -> Option<&ReportedDisk> {
-        let disk = self.brokers.get(&broker)?.as_deref()?;
+        let disk = self.brokers.get(&broker)?.disk.as_deref()?;
         (now.since(disk.measured_at) <= DiskReport::MAX_AGE).then_some(disk)
     }
 
@@ -71,6 +106,20 @@ impl ReportedDisks {
         Some(*size).filter(|size| *size != UNKNOWN_SIZE)
     }
 
+    /// The average of the known sizes of a topic's partitions, or of all partitions.
+    pub(crate) fn average_size(&self, topic: Option<TopicId>) -> Option<u64> {
+        let average = |topics: &mut dyn Iterator<Item = &Arc<Vec<u64>>>| {
+            let known = topics.flat_map(|sizes| sizes.iter()).filter(|size| **size != UNKNOWN_SIZE);
+            let (sum, count) =
+                known.fold((0, 0), |(sum, count), size| (sum + u128::from(*size), count + 1));
+            u128::checked_div(sum, count).map(|bytes| bytes as u64)
+        };
+        match topic {
+            Some(topic) => average(&mut self.sizes.get(&topic).into_iter()),
+            None => average(&mut self.sizes.values()),
+        }
+    }
+
     /// Leaders report no sizes while the repair is off, so the known sizes would become outdated.
     pub(crate) fn forget_sizes(&mut self) {
         self.sizes.clear();
@@ -80,13 +129,20 @@ impl ReportedDisks {
     pub(crate) fn on_heartbeat(
         &mut self,
         image: &MetadataImage,
-        request: &BrokerHeartbeatRequest,
+        broker: NodeId,
+        report: Option<&DiskReport>,
         received_at: MonoTime,
     ) {
-        let broker = NodeId(request.broker_id);
-        let report = DiskReport::find_in(&request.unknown_tags);
-        let disk = report.as_ref().and_then(|report| read_disk(image, broker, report, received_at));
-        self.brokers.insert(broker, disk.map(Arc::new));
+        let last = LastHeartbeat {
+            received_at,
+            disk: report
+                .and_then(|report| read_disk(image, broker, report, received_at))
+                .map(Arc::new),
+            can_measure: report.is_some_and(|report| report.out_of_space.is_empty()),
+            is_hung: report.is_some_and(|report| report.is_hung),
+            commits_while_moving: report.is_some_and(|report| report.commits_while_moving),
+        };
+        self.brokers.insert(broker, last);
 
         for topic in report.iter().flat_map(|report| &report.led) {
             self.store_sizes(image, broker, topic);
@@ -137,7 +193,9 @@ fn read_disk(
     report: &DiskReport,
     received_at: MonoTime,
 ) -> Option<ReportedDisk> {
-    let total_bytes = u64::try_from(report.total_bytes).ok().filter(|total| *total > 0)?;
+    let total_bytes = u64::try_from(report.total_bytes.max(report.total_bytes_without_sizes))
+        .ok()
+        .filter(|total| *total > 0)?;
     let available_bytes = u64::try_from(report.free_bytes).ok()?.min(total_bytes);
     let age = Duration::from_millis(u64::try_from(report.age_ms).ok()?);
     if age > DiskReport::MAX_AGE {
@@ -160,6 +218,7 @@ fn read_disk(
         space: DiskSpace { available_bytes, total_bytes },
         metadata_end: Offset(report.metadata_end),
         measured_at: received_at - age,
+        has_sizes: report.total_bytes > 0,
         copies,
     })
 }

@@ -446,11 +446,13 @@ impl BrokerHeartbeatManager {
     }
 
     /// The state that the sender of a heartbeat should have next. Record the heartbeat first. A
-    /// broker that is not registered is fenced.
+    /// broker that is not registered is fenced. `want_fence` replaces the wish in the request.
     pub(crate) fn next_control_state(
         &self,
         image: &MetadataImage,
         request: &BrokerHeartbeatRequest,
+        want_fence: bool,
+        is_hung: impl Fn(NodeId) -> bool,
     ) -> BrokerControlState {
         let id = NodeId(request.broker_id);
         let Some(broker) = image.broker(id) else {
@@ -458,11 +460,11 @@ impl BrokerHeartbeatManager {
         };
 
         let request_state = HeartbeatRequestState {
-            want_fence: request.want_fence,
+            want_fence,
             want_shut_down: request.want_shut_down,
             is_caught_up: has_applied_registration(broker, request),
             leads_partitions: image.topics().broker_counts(id).leaders > 0,
-            other_brokers_caught_up: self.other_brokers_caught_up(image, id),
+            other_brokers_caught_up: self.other_brokers_caught_up(image, id, is_hung),
         };
         next_broker_state(self.broker_control_state(id, broker.fenced), request_state)
     }
@@ -480,7 +482,12 @@ impl BrokerHeartbeatManager {
 
     /// Whether all other active brokers have applied the records that started the broker's
     /// controlled shutdown.
-    pub(crate) fn other_brokers_caught_up(&self, image: &MetadataImage, id: NodeId) -> bool {
+    fn other_brokers_caught_up(
+        &self,
+        image: &MetadataImage,
+        id: NodeId,
+        is_hung: impl Fn(NodeId) -> bool,
+    ) -> bool {
         // Return early, because every heartbeat calls this method and must not cost a pass over all
         // brokers.
         let Some(offset) = self.brokers.get(&id).and_then(|state| state.controlled_shutdown_offset)
@@ -490,10 +497,10 @@ impl BrokerHeartbeatManager {
 
         // Brokers that shut down themselves are not awaited, or two of them could wait for each
         // other. Nor are workers: they fetch no partitions, and any of them could otherwise hold up
-        // the restarts of all brokers.
+        // the restarts of all brokers. A hung broker would do the same.
         image
             .brokers()
-            .filter(|broker| !broker.fenced && broker.worker.is_none())
+            .filter(|broker| !broker.fenced && broker.worker.is_none() && !is_hung(broker.id))
             .filter_map(|broker| self.brokers.get(&broker.id))
             .filter(|other| other.controlled_shutdown_offset.is_none())
             .all(|other| other.applied_offset >= Some(offset))

@@ -13,8 +13,8 @@ use quorate_metadata::{
     ConfigKind, Features, InvalidRecord, MetadataImage, PartitionId, ProgramLevelError,
 };
 use quorate_protocol::extensions::{
-    BrokerLabels, Extension, ShardLoad, ShardLoads, ShardReport, ShardReports, WorkerLabel,
-    WorkerRegistration,
+    BrokerLabels, DiskReport, Extension, ShardLoad, ShardLoads, ShardReport, ShardReports,
+    WorkerLabel, WorkerRegistration,
 };
 use quorate_protocol::messages::alter_partition::{
     BrokerState, RequestPartitionData, RequestTopicData,
@@ -45,6 +45,10 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// How often the workers act while the balancer runs.
 const BALANCER_STEP: Duration = Duration::from_millis(50);
+
+/// How often brokers report their disks while the balancer runs, and the size of those disks.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+const DISK_BYTES: i64 = 1 << 40;
 
 /// Kafka's controller with a manager, in memory. Needs the feature `test-util`.
 ///
@@ -239,14 +243,25 @@ impl<M: Manager> ManagerHarness<M> {
     /// The balancer plans once a second, and fills a new worker after three seconds, so ten seconds
     /// are enough for most tests. To test your placer through the death of a broker, set
     /// [`ControllerConfig::replace_after`], [fence](Self::fence_broker) the broker, and add that
-    /// delay to `time`.
+    /// delay to `time`. All brokers report a large, empty disk.
     pub fn run_balancer(&mut self, time: Duration) -> u64 {
         let started =
             |harness: &Self| harness.balancer_status().started_moves.values().sum::<u64>();
         let before = started(self);
         let end = self.node.now() + time;
 
+        let mut next_reports = self.node.now();
         while self.node.now() < end {
+            if self.node.now() >= next_reports {
+                next_reports = self.node.now() + REPORT_INTERVAL;
+                let running = self
+                    .image()
+                    .brokers()
+                    .filter(|broker| broker.worker.is_none() && broker.is_active());
+                for id in Vec::from_iter(running.map(|broker| broker.id)) {
+                    self.send_heartbeat(id, false, Vec::new());
+                }
+            }
             self.run_workers();
             self.advance_time(BALANCER_STEP.min(end.since(self.node.now())));
             self.complete_moves();
@@ -409,6 +424,14 @@ impl<M: Manager> ManagerHarness<M> {
         if broker.worker.is_some() {
             ShardReports { reports, ..Default::default() }.add_to(&mut heartbeat.unknown_tags);
             self.due_loads(id).add_to(&mut heartbeat.unknown_tags);
+        } else {
+            let report = DiskReport {
+                total_bytes_without_sizes: DISK_BYTES,
+                free_bytes: DISK_BYTES,
+                metadata_end: self.log_end().0,
+                ..Default::default()
+            };
+            report.add_to(&mut heartbeat.unknown_tags);
         }
         self.execute(heartbeat).expect("no plugin can fail a heartbeat");
     }

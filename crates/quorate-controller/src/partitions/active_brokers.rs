@@ -81,9 +81,14 @@ impl<'a> ActiveBrokers<'a> {
         }
     }
 
-    /// Whether the broker is draining or demoted.
+    /// Whether the broker should lead only if no other replica can: it is draining or demoted, or
+    /// its storage is out of space or hangs.
     pub fn is_marked(self, broker: NodeId) -> bool {
-        let look_up = || self.image.broker_mark(broker).is_some();
+        let look_up = || {
+            self.image.broker_mark(broker).is_some()
+                || self.image.is_out_of_space(broker)
+                || self.managers.disks.is_hung(broker, self.now)
+        };
         let Some(BrokerCache { marks, .. }) = self.cache else {
             return look_up();
         };

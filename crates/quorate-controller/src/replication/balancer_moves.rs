@@ -1,4 +1,5 @@
-//! Starts the moves that a balancer has planned on an earlier state.
+//! Starts the moves that a balancer has planned on an earlier state, and those that cannot wait for
+//! a plan.
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::{LeaderRecovery, Partition, PartitionId};
@@ -48,6 +49,34 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             election_record(ActiveBrokers::from_proposal(proposal), id, &partition, planned.to)
         };
         push_partition_change(proposal, record)
+    }
+
+    /// Moves the leaderships of a broker's replicas that are out of space to members of their ISRs
+    /// that have room, as many as this step allows. Their writes fail meanwhile, so this also
+    /// happens during a pause or a reassignment.
+    pub(crate) fn hand_over_leaders_without_space(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        broker: NodeId,
+    ) -> Result<(), EarlyReturn> {
+        if !proposal.image().is_out_of_space(broker) {
+            return Ok(());
+        }
+
+        let image = proposal.image().clone();
+        let led = image.topics().leaders_on(broker);
+        for (id, partition) in led.filter(|(_, led)| image.is_replica_out_of_space(led, broker)) {
+            if proposal.is_budget_spent() {
+                break;
+            }
+            let active = ActiveBrokers::from_proposal(proposal);
+            let record = partition
+                .replicas
+                .iter()
+                .find_map(|to| election_record(active, id, &partition, *to));
+            push_partition_change(proposal, record)?;
+        }
+        Ok(())
     }
 }
 

@@ -218,8 +218,10 @@ impl PlacementCache {
             let ActiveBrokers { image, managers, now, .. } = active;
             let settings = image.balancer_settings();
             let is_leaving = |id| managers.isr_removals.is_leaving_isrs(id);
-            let is_full =
-                |id| managers.disks.get(id, now).is_some_and(|disk| settings.is_full(disk.space));
+            let is_full = |id| {
+                image.is_out_of_space(id)
+                    || managers.disks.get(id, now).is_some_and(|disk| settings.is_full(disk.space))
+            };
             OfferedBrokers::new(image, is_leaving, is_full)
         })
     }

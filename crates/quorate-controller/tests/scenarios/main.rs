@@ -43,6 +43,7 @@ mod shards;
 mod shutdown;
 mod silent_workers;
 mod stock_logs;
+mod storage_faults;
 mod store;
 mod stored_values;
 mod tokens;

@@ -139,7 +139,7 @@ fn only_a_broker_that_reports_and_keeps_three_reserves_free_receives() {
 }
 
 #[test]
-fn a_partition_with_fewer_replicas_than_its_minimum_isr_or_one_out_of_sync_stays() {
+fn a_partition_with_fewer_replicas_than_its_minimum_isr_moves_but_one_out_of_sync_stays() {
     let mut store = rebalancing_store("--");
     store.cluster.create_topic_with_configs(
         "single",
@@ -154,7 +154,9 @@ fn a_partition_with_fewer_replicas_than_its_minimum_isr_or_one_out_of_sync_stays
 
     join(&mut store, '-');
     store.run_until_at_rest();
-    assert_eq!(store.copy_count, 0);
+    let mut lagging = store.cluster.image().topics().by_name("lagging").unwrap().partitions();
+    assert!(lagging.all(|(_, partition)| !partition.has_replica(NodeId(3))));
+    assert_eq!(store.counts(), [8, 8, 8]);
 }
 
 #[test]
@@ -291,6 +293,30 @@ fn a_full_broker_gives_up_only_what_it_must() {
 }
 
 #[test]
+fn a_full_broker_waits_for_space_that_is_freed_late_but_not_for_ever() {
+    for (free_delay, expected) in [(300, [1, 1]), (1_000_000, [1, 2])] {
+        let mut store = store_with_large_replicas("---");
+        store.storage(1).free_delay = free_delay;
+        store.fill(1, 91);
+        let counts = [590, 60].map(|seconds| {
+            store.run(seconds);
+            store.copy_count
+        });
+        assert_eq!(counts, expected);
+    }
+}
+
+#[test]
+fn removed_replicas_do_not_count_as_free_once_growing_partitions_have_taken_their_space() {
+    let mut store = store_with_large_replicas("---");
+    store.fill(1, 91);
+    for mebibytes in (2048..3072).step_by(8) {
+        store.resize("t", mebibytes * MIB);
+        assert!(store.space(1).used_percent() <= 92, "{mebibytes}");
+    }
+}
+
+#[test]
 fn a_full_broker_keeps_its_replicas_if_they_are_tiny_or_it_has_several_directories() {
     let mut store = store_with_large_replicas("---");
     store.resize("t", 100 * MIB);
@@ -351,7 +377,7 @@ fn a_relief_without_another_receiver_ends_when_its_receiver_dies() {
 }
 
 #[test]
-fn partitions_of_unknown_size_do_not_fill_a_small_broker_again_and_again() {
+fn a_partition_of_unknown_size_stays() {
     let mut store = rebalancing_store("-");
     store.storage(1).measuring = Measuring::Unsupported;
     store.kill(1);
@@ -361,10 +387,7 @@ fn partitions_of_unknown_size_do_not_fill_a_small_broker_again_and_again() {
     store.storage(small).copy_rate = GIB / 4;
 
     store.run(600);
-    let copy_count = store.copy_count;
-    store.run(3600);
-    assert!(copy_count > 0);
-    assert_eq!((store.copy_count, store.count(small)), (copy_count, 0));
+    assert_eq!(store.copy_count, 0);
 }
 
 #[test]

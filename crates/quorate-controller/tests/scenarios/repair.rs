@@ -10,8 +10,8 @@ use quorate_controller::{
     ApiError, BalancerEvent, ControllerConfig, Plugins, RepairStatus, WaitReason,
 };
 use quorate_metadata::balancing::{
-    BrokerMark, DEAD_CONFIG, LABELS_CONFIG, MARK_CONFIG, REPLACE_AFTER_CONFIG, WEIGHT_CONFIG,
-    broker_resource,
+    BrokerMark, DEAD_CONFIG, DISK_RESERVE_CONFIG, LABELS_CONFIG, MARK_CONFIG, REPLACE_AFTER_CONFIG,
+    WEIGHT_CONFIG, broker_resource,
 };
 use quorate_metadata::{MetadataVersion, Partition, PartitionId};
 use quorate_placement::balancer::{Balancer, BalancerPlan, ClusterView, MoveLimits};
@@ -54,6 +54,9 @@ impl Site {
             config.broker_session_timeout = Duration::from_secs(1_000_000);
             config.replace_after = Some(Duration::from_secs(60));
         });
+
+        // These brokers report no disks.
+        set_broker_config(&mut cluster, "", DISK_RESERVE_CONFIG, Some("0"));
         for (id, rack) in (1..).zip(racks) {
             let mut request = cluster.registration_request(id);
             request.rack = Some((*rack).to_owned()).filter(|rack| !rack.is_empty());

@@ -20,14 +20,6 @@ fn store_with(racks: &str, bytes: u64) -> Store {
     store
 }
 
-fn restart(store: &mut Store, id: i32, measuring: Measuring) {
-    store.kill(id);
-    store.storage(id).measuring = measuring;
-    store.run(12);
-    store.start(id);
-    store.run(6);
-}
-
 fn reassign(store: &mut Store, replicas: &[i32]) {
     assert_eq!(reassign_partition(&mut store.cluster, "t", Some(replicas)), ErrorCode::None);
 }
@@ -96,19 +88,21 @@ fn a_broker_with_a_new_disk_keeps_the_room_for_its_own_replicas() {
 }
 
 #[test]
-fn a_paused_copy_stays_paused_across_a_restart_but_not_without_measurements() {
+fn a_paused_copy_stays_paused_across_a_restart_and_without_measurements() {
     let mut store = store_with("----", 15 * GIB);
     store.storage(4).copy_rate = GIB;
     store.fill(4, 80);
     reassign(&mut store, &[4, 2, 3]);
     store.run(30);
     let space = store.space(4);
-    restart(&mut store, 4, Measuring::Works);
+    store.restart(4, Measuring::Works);
     assert_eq!(store.space(4), space);
 
     store.storage(4).measuring = Measuring::Fails;
-    store.run(50);
-    store.expect("+4 2 3 -1");
+    store.run(120);
+    assert_eq!(store.space(4), space);
+
+    store.set("disk.reserve.percent", "0");
     store.run(25);
     store.expect("4 2 3");
 }
@@ -219,7 +213,7 @@ fn many_quick_copies_fill_no_disk_although_controllers_fail_over() {
 #[test]
 fn a_copy_that_was_taken_back_is_not_repeated_for_an_hour_if_its_leader_is_silent() {
     let mut store = Store::new("----");
-    (1..=3).for_each(|id| restart(&mut store, id, Measuring::Unsupported));
+    (1..=3).for_each(|id| store.restart(id, Measuring::Unsupported));
     store.storage(4).copy_rate = GIB;
     store.fill(4, 70);
     store.create("t", &[ON_FIRST_THREE], 30 * GIB);
@@ -264,7 +258,7 @@ fn a_leader_whose_measurements_fail_is_awaited_only_for_a_minute() {
 #[test]
 fn a_broker_whose_first_measurement_fails_is_unfenced() {
     let mut store = store_with("---", MIB);
-    restart(&mut store, 1, Measuring::Panics);
+    store.restart(1, Measuring::Panics);
     assert_eq!(store.cluster.partition("t", 0).isr.len(), 3);
 }
 
@@ -360,10 +354,10 @@ fn a_last_replica_waits_for_a_better_rack_but_not_for_a_less_loaded_broker() {
 
 #[test]
 fn the_last_of_three_replicas_gives_up_a_reporting_receiver_after_a_minute() {
-    for (measuring, expected) in [(Measuring::Works, 2), (Measuring::Unsupported, 1)] {
+    for (measuring, expected) in [(Measuring::Works, 2), (Measuring::OnlyDisk, 1)] {
         let mut store = store_with("-----", GIB);
         store.create("other", &[&[4, 5]], 0);
-        restart(&mut store, 4, measuring);
+        store.restart(4, measuring);
         (4..=5).for_each(|id| store.storage(id).copy_rate = 0);
         store.kill(2);
         store.kill(1);

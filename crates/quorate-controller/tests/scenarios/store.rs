@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_broker::lifecycle::LifecycleConfig;
 use quorate_broker::replicas::{
     AssignedReplica, DirectoryUsage, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
-    ReplicaStorageConfig,
+    ReplicaStorageConfig, StorageJob,
 };
 use quorate_broker::{Broker, BrokerInput, BrokerOutput};
 use quorate_controller::__private::bootstrap_records;
@@ -27,12 +27,15 @@ pub const GIB: u64 = 1 << 30;
 pub const UNTIL_DEAD: u64 = 75;
 
 const STEP: Duration = Duration::from_millis(250);
+const STEPS_PER_SECOND: u64 = 4;
 
 /// What a storage does when it is asked to measure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Measuring {
     Works,
     Unsupported,
+    /// The storage measures nothing, but its driver measures the disk.
+    OnlyDisk,
     Fails,
     Panics,
     /// It does not count what its copies have received.
@@ -50,6 +53,14 @@ pub struct Storage {
     pub measuring: Measuring,
     /// The bytes that each copy receives in a second.
     pub copy_rate: u64,
+    /// The seconds that the next job takes longer.
+    pub stall: u64,
+    /// Whether no job ends that assigns replicas.
+    pub hangs_in_assign: bool,
+    /// The seconds after which a removed replica frees its bytes.
+    pub free_delay: u64,
+    /// The bytes that are not free yet, with the steps that are left.
+    unfreed: Vec<(u64, u64)>,
     replicas: BTreeMap<PartitionId, (AssignedReplica, u64)>,
 }
 
@@ -58,6 +69,8 @@ pub struct Node {
     pub storage: Storage,
     pub warnings: Vec<String>,
     rack: Option<String>,
+    /// The running job, and the steps until it ends.
+    job: Option<(StorageJob, u64)>,
     published_end: Offset,
 }
 
@@ -79,7 +92,8 @@ impl Storage {
         let here =
             self.replicas.values().filter(|(replica, _)| replica.directory.id() == directory);
         let disk = &self.disks[&directory];
-        let used = disk.other_bytes + here.map(|(_, bytes)| bytes).sum::<u64>();
+        let unfreed = self.unfreed.iter().map(|(bytes, _)| bytes).sum::<u64>();
+        let used = disk.other_bytes + unfreed + here.map(|(_, bytes)| bytes).sum::<u64>();
         assert!(used <= disk.capacity, "a disk has overflowed");
         DiskSpace::of_share(disk.capacity, used)
     }
@@ -125,7 +139,9 @@ impl ReplicaStorage for Storage {
         _: &ReplicaDirectory,
         _: RemovalReason,
     ) -> io::Result<()> {
-        self.replicas.remove(&id);
+        if let Some((_, bytes)) = self.replicas.remove(&id).filter(|_| self.free_delay > 0) {
+            self.unfreed.push((bytes, self.free_delay * STEPS_PER_SECOND));
+        }
         Ok(())
     }
 
@@ -147,7 +163,7 @@ impl ReplicaStorage for Storage {
             (_, bytes) => *bytes,
         };
         match self.measuring {
-            Measuring::Unsupported => Ok(None),
+            Measuring::Unsupported | Measuring::OnlyDisk => Ok(None),
             Measuring::Fails => Err(io::Error::other("no statistics")),
             Measuring::Panics => panic!("a bug"),
             Measuring::Works | Measuring::HidesCopies => Ok(Some(DirectoryUsage {
@@ -201,12 +217,22 @@ impl Store {
             disks: disks.collect(),
             measuring: Measuring::Works,
             copy_rate: 100 * MIB,
+            stall: 0,
+            hangs_in_assign: false,
+            free_delay: 0,
+            unfreed: Vec::new(),
             replicas: BTreeMap::new(),
         };
 
         let rack = (rack != '-').then(|| rack.to_string());
-        let node =
-            Node { broker: None, storage, warnings: Vec::new(), rack, published_end: Offset::ZERO };
+        let node = Node {
+            broker: None,
+            storage,
+            warnings: Vec::new(),
+            rack,
+            job: None,
+            published_end: Offset::ZERO,
+        };
         self.nodes.insert(id, node);
         self.start(id);
         id
@@ -233,10 +259,24 @@ impl Store {
     pub fn kill(&mut self, id: i32) {
         let node = self.nodes.get_mut(&id).unwrap();
         node.broker = None;
+        node.job = None;
         node.storage
             .replicas
             .values_mut()
             .for_each(|(replica, _)| replica.role = ReplicaRole::Idle);
+    }
+
+    /// Restarts a broker, whose storage then measures in this way.
+    pub fn restart(&mut self, id: i32, measuring: Measuring) {
+        self.kill(id);
+        self.storage(id).measuring = measuring;
+        self.run(12);
+        self.start(id);
+        self.run(6);
+    }
+
+    pub fn is_fenced(&self, id: i32) -> bool {
+        self.cluster.image().broker(NodeId(id)).unwrap().fenced
     }
 
     pub fn storage(&mut self, id: i32) -> &mut Storage {
@@ -320,7 +360,7 @@ impl Store {
 
     fn run_broker(&mut self, id: i32) {
         let controller = &mut self.cluster.node;
-        let Node { broker: Some(broker), storage, warnings, published_end, .. } =
+        let Node { broker: Some(broker), storage, warnings, job, published_end, .. } =
             self.nodes.get_mut(&id).unwrap()
         else {
             return;
@@ -340,8 +380,23 @@ impl Store {
                 .filter(|(_, (replica, _))| replica.is_unfinished_copy)
                 .map(|(id, _)| *id),
         );
-        while let Some(job) = broker.poll_storage_job() {
-            broker.on_storage_job_done(now, job.run(storage));
+        loop {
+            let stalled = |next| (next, std::mem::take(&mut storage.stall) * STEPS_PER_SECOND);
+            let Some((next, steps)) = job.take().or_else(|| broker.poll_storage_job().map(stalled))
+            else {
+                break;
+            };
+            if steps > 0 || (storage.hangs_in_assign && next.is_assignment()) {
+                *job = Some((next, steps.saturating_sub(1)));
+                break;
+            }
+
+            let first = *storage.disks.keys().next().unwrap();
+            let disk = (storage.measuring == Measuring::OnlyDisk).then(|| storage.space(first));
+            broker.on_storage_job_done(
+                now,
+                next.run_with_disk(storage, |_, space| Ok(space.or(disk))),
+            );
         }
         let copies = storage.replicas.iter().filter(|(_, (replica, _))| replica.is_unfinished_copy);
         self.copy_count += copies.filter(|(id, _)| !earlier.contains(id)).count();
@@ -362,7 +417,11 @@ impl Store {
     fn replicate(&mut self, id: i32) {
         let now = self.cluster.node.now();
         let mut node = self.nodes.remove(&id).unwrap();
-        let step_bytes = node.storage.copy_rate / (1000 / STEP.as_millis() as u64);
+        let step_bytes = node.storage.copy_rate / STEPS_PER_SECOND;
+        node.storage.unfreed.retain_mut(|(_, steps)| {
+            *steps -= 1;
+            *steps > 0
+        });
 
         for (partition, (replica, bytes)) in &mut node.storage.replicas {
             let size = self.sizes.get(partition).copied().unwrap_or(0);

@@ -492,7 +492,24 @@ impl CheckedNode<'_> {
             ..Default::default()
         });
         let known = self.split_brain.known_controllers(&context.listener, self.view());
+
+        let image = &self.published.image;
+        let balancer = self.replica.engine.soft_state().map(|soft| soft.balancer.status());
+        let (problems, notes) = balancer
+            .filter(|_| request.describes_balancer)
+            .map(|status| {
+                let shows_names = request.shows_names
+                    && self.view().authorizer_for(context).allows_cluster(AclOperation::ALTER);
+                (
+                    balancer_problems(image, status, shows_names),
+                    balancer_notes(image, Some(status), shows_names),
+                )
+            })
+            .unwrap_or_default();
+
         HealthReport {
+            balancer_problems: problems_to_wire(problems),
+            balancer_notes: notes,
             node_id: node.0,
             incarnation_id: self.incarnation_id,
             leader_id: NodeId::to_wire(quorum.leader),

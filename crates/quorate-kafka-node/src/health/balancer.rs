@@ -1,16 +1,18 @@
 //! What the balancer does, and why it does not.
 
-use quorate_controller::{BalancerStatus, DiskStatus, RepairStatus};
+use std::collections::BTreeSet;
+
+use quorate_controller::{BalancerStatus, DiskStatus, RepairStatus, WaitReason};
 use quorate_metadata::MetadataImage;
 use quorate_metadata::balancing::{
     BrokerMark, DISK_RESERVE_CONFIG, PAUSED_CONFIG, REBALANCE_CONFIG, REPLACE_AFTER_CONFIG,
 };
-use quorate_types::NodeId;
+use quorate_types::{DiskSpace, NodeId};
 
 use super::{MAX_EXAMPLES, Problem, ProblemKind, format_count, format_duration};
 
 /// The problems of a balancer whose last plan has failed, of a repair that needs an operator, and
-/// of full brokers. The details can name topics, so the problems include them only with
+/// of the storages of brokers. The details can name topics, so the problems include them only with
 /// `shows_names`.
 pub fn balancer_problems(
     image: &MetadataImage,
@@ -42,9 +44,55 @@ pub fn balancer_problems(
         });
     }
 
-    let full = status.disks.iter().filter(|(_, disk)| disk.is_full).take(MAX_EXAMPLES);
+    if status.repair.blocked.is_empty() {
+        problems.extend(no_receiver_problem(image, status));
+    }
+
+    for &id in status.hung_brokers.iter().take(MAX_EXAMPLES) {
+        let summary = format!(
+            "The storage of broker {id} hangs, so it takes no new roles; check its disks, or restart it"
+        );
+        problems.push(Problem::new(ProblemKind::HungStorage, Some(id), summary));
+    }
+    for id in BTreeSet::from_iter(image.brokers_out_of_space()).into_iter().take(MAX_EXAMPLES) {
+        let summary = format!(
+            "Broker {id} is out of space, so it stores no entries; delete a topic, lower a retention, or remove other files"
+        );
+        problems.push(Problem::new(ProblemKind::OutOfSpace, Some(id), summary));
+    }
+    let full =
+        status.disks.iter().filter(|(id, disk)| disk.is_full && !image.is_out_of_space(**id));
+    let full = full.take(MAX_EXAMPLES);
     problems.extend(full.map(|(id, disk)| full_broker_problem(image, *id, disk, shows_names)));
     problems
+}
+
+/// Warns before a broker dies, if the repair could then copy nothing.
+fn no_receiver_problem(image: &MetadataImage, status: &BalancerStatus) -> Option<Problem> {
+    let settings = image.balancer_settings();
+    settings.replace_after.filter(|_| settings.disk_reserve_percent > 0)?;
+
+    let receivers = Vec::from_iter(running_brokers(image).filter(|id| may_receive(image, *id)));
+    let is_silent = |id: &NodeId| status.silent_brokers.contains(id);
+    let lacks_room = |id: &NodeId| {
+        let space = status.disks.get(id).map(|disk| disk.space);
+        space.is_some_and(|space| space.available_bytes < settings.disk_reserve(space) / 2 * 3)
+    };
+    if receivers.is_empty() || !receivers.iter().all(|id| is_silent(id) || lacks_room(id)) {
+        return None;
+    }
+
+    let reason = if receivers.iter().all(is_silent) {
+        WaitReason::NoMeasurement
+    } else {
+        WaitReason::NoRoom
+    };
+    let summary = format!("No broker can receive a replica, so a repair would wait for {reason}");
+    Some(Problem::new(ProblemKind::BlockedRepair, None, summary))
+}
+
+fn may_receive(image: &MetadataImage, id: NodeId) -> bool {
+    image.broker_mark(id).is_none() && image.broker(id).is_some_and(|broker| broker.is_placeable())
 }
 
 fn full_broker_problem(
@@ -97,7 +145,7 @@ pub fn balancer_notes(
     let repair = status.map(|status| &status.repair);
     let down = image.topics().replica_holders().filter_map(|id| down_note(image, repair, id));
     notes.extend(down.take(MAX_EXAMPLES));
-    notes.extend(empty_brokers_note(image));
+    notes.extend(empty_broker_notes(image, status));
 
     let Some(status) = status else {
         return notes;
@@ -119,38 +167,65 @@ pub fn balancer_notes(
 }
 
 fn silent_brokers_note(image: &MetadataImage, status: &BalancerStatus) -> Option<String> {
-    image.balancer_settings().replace_after?;
-    let silent = name_brokers(running_brokers(image).filter(|id| !status.disks.contains_key(id)))?;
-    Some(format!(
-        "The repair cannot protect the disks of broker(s) {silent}, which report no free space."
-    ))
+    let settings = image.balancer_settings();
+    settings.replace_after.filter(|_| settings.disk_reserve_percent > 0)?;
+    let silent = name_brokers(status.silent_brokers.iter().copied())?;
+    Some(format!("Broker(s) {silent} report no free space, so they receive no replicas."))
 }
 
 /// Says what fills the brokers that have no replicas, although other brokers could give them some.
-fn empty_brokers_note(image: &MetadataImage) -> Option<String> {
+fn empty_broker_notes(image: &MetadataImage, status: Option<&BalancerStatus>) -> Vec<String> {
     let count = |id| image.topics().broker_counts(id).replicas;
-    running_brokers(image).find(|id| count(*id) > 1)?;
-
-    let may_receive = |id| {
-        image.broker_mark(id).is_none()
-            && image.broker(id).is_some_and(|broker| broker.is_placeable())
-    };
-    let empty =
-        name_brokers(running_brokers(image).filter(|id| count(*id) == 0 && may_receive(*id)))?;
+    let has_givers = running_brokers(image).any(|id| count(id) > 1);
+    let empty = running_brokers(image)
+        .filter(|id| has_givers && count(*id) == 0 && may_receive(image, *id));
 
     let settings = image.balancer_settings();
-    let remedy = match settings.replace_after {
-        Some(delay) if settings.is_rebalancing() => format!(
-            "The controller fills a broker that reports its disk and has run for {}, as far as the placer allows, \
-             and while three reserves remain free",
-            format_duration(delay)
-        ),
-        Some(_) => format!("To fill them, run `quorate rebalance`, or set {REBALANCE_CONFIG}"),
-        None => format!(
-            "To fill them, run `quorate rebalance`, or set {REBALANCE_CONFIG} and {REPLACE_AFTER_CONFIG}"
-        ),
+    if settings.is_rebalancing() {
+        let note = |id| {
+            Some(format!("Broker {id} has no replicas. {}.", fill_obstacle(image, status?, id)))
+        };
+        return empty.take(MAX_EXAMPLES).filter_map(note).collect();
+    }
+
+    let keys = match settings.replace_after {
+        Some(_) => REBALANCE_CONFIG.to_owned(),
+        None => format!("{REBALANCE_CONFIG} and {REPLACE_AFTER_CONFIG}"),
     };
-    Some(format!("Broker(s) {empty} have no replicas. {remedy}."))
+    Vec::from_iter(name_brokers(empty).map(|empty| {
+        format!("Broker(s) {empty} have no replicas. To fill them, run `quorate rebalance`, or set {keys}.")
+    }))
+}
+
+/// Why the rebalancing has not given a broker any replica yet.
+fn fill_obstacle(image: &MetadataImage, status: &BalancerStatus, id: NodeId) -> String {
+    let settings = image.balancer_settings();
+    let repair = &status.repair;
+    let space = status.disks.get(&id).map(|disk| disk.space);
+    let lacks_room = |space: &DiskSpace| space.available_bytes / 3 < settings.disk_reserve(*space);
+
+    if settings.is_paused {
+        "It is filled after `quorate brokers resume`".to_owned()
+    } else if settings.disk_reserve_percent > 0 && status.silent_brokers.contains(&id) {
+        "It is not filled, because it reports no free space".to_owned()
+    } else if let Some(space) = space.filter(lacks_room) {
+        format!(
+            "It is not filled, because it uses {} % of its disk, and must keep three reserves of {} % free",
+            space.used_percent(),
+            settings.disk_reserve_percent
+        )
+    } else if let Some(time) = repair.fill_countdowns.get(&id) {
+        format!(
+            "It is filled in {}, when it has run for the repair's delay",
+            format_duration(*time)
+        )
+    } else if repair.copy_count > 0 || !repair.outage.is_empty() {
+        "It is filled after the repair".to_owned()
+    } else {
+        "It receives only partitions that are in sync, whose leader reports their size, that leave it three \
+         reserves free, and whose racks and placement get no worse"
+            .to_owned()
+    }
 }
 
 fn running_brokers(image: &MetadataImage) -> impl Iterator<Item = NodeId> {

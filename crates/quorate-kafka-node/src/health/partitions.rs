@@ -317,12 +317,21 @@ impl PartitionScan {
             Some(leader) => of_broker(leader),
             None => partition.replicas.iter().map(of_broker).max().unwrap_or(1),
         };
-        let min_isr = topic_min_isr.unwrap_or_else(of_leader).min(replicas);
+
+        // A leader without a Kafka listener is built on the library, and so ignores unfinished
+        // copies.
+        let leader = partition.leader.and_then(|leader| self.image.broker(leader));
+        let is_ignored = |node: &&NodeId| {
+            partition.is_unfinished_copy(**node)
+                && leader.is_some_and(|broker| broker.endpoints.is_empty())
+        };
+        let counted = replicas - partition.adding.iter().filter(is_ignored).count();
+        let min_isr = topic_min_isr.unwrap_or_else(of_leader).min(counted);
 
         // Waiting does not help such a partition. It does help one of several replicas that would
         // go offline.
         if let Some(outage) = &self.outage
-            && min_isr == replicas
+            && min_isr == counted
             && (!is_offline || replicas == 1)
         {
             self.non_redundant_count += 1;

@@ -106,6 +106,10 @@ problem_kinds! {
     RejectedCertificates = "rejectedCertificates",
     /// Something could not be checked.
     Unknown = "unknown",
+    /// A broker stores no entries in a directory, because that directory is out of space.
+    OutOfSpace = "outOfSpace",
+    /// A call of a broker's storage does not return.
+    HungStorage = "hungStorage",
 }
 
 impl ProblemKind {
@@ -120,6 +124,8 @@ impl ProblemKind {
                 | SeveralClusters
                 | FailedStorage
                 | RefusedBroker
+                | OutOfSpace
+                | HungStorage
                 | OfflinePartitions
                 | PartitionsBelowMinIsr
                 | UnownedShards

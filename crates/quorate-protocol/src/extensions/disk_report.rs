@@ -6,12 +6,14 @@ use quorate_types::Uuid;
 use super::Extension;
 use crate::codec::{Fields, Message, UnknownTags};
 
-/// A broker's last measurement, in the request BrokerHeartbeat. A broker that has a recent
-/// measurement adds this field to every heartbeat. The controller does not acknowledge it.
+/// A broker's last measurement, in the request BrokerHeartbeat. A broker adds this field to every
+/// heartbeat while it has or expects a measurement, or while its storage hangs or is out of space.
+/// The controller does not acknowledge it.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct DiskReport {
-    /// The capacity of the directory that has the fewest free bytes beyond its reserve.
+    /// The capacity of the directory that has the fewest free bytes beyond its reserve, or 0 if
+    /// the last measurement has failed.
     pub total_bytes: i64,
     /// The free bytes of that directory.
     pub free_bytes: i64,
@@ -24,6 +26,19 @@ pub struct DiskReport {
     pub copies: Vec<TopicSizes>,
     /// The next few of the partitions that the broker leads. Empty while the repair is off.
     pub led: Vec<TopicSizes>,
+    /// Replaces `total_bytes` if the storage measures no replicas. Only paused copies are listed
+    /// then. An earlier controller ignores such a report, instead of waiting for its sizes.
+    #[field(tag = 0)]
+    pub total_bytes_without_sizes: i64,
+    /// Whether one call of the storage has been running for half a minute.
+    #[field(tag = 1)]
+    pub is_hung: bool,
+    /// The directories that store no entries, because they are out of space.
+    #[field(tag = 2)]
+    pub out_of_space: Vec<Uuid>,
+    /// Whether unfinished copies do not raise the minimum ISR of the broker's leaders.
+    #[field(tag = 3)]
+    pub commits_while_moving: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }
@@ -31,6 +46,9 @@ pub struct DiskReport {
 impl DiskReport {
     /// A broker whose last measurement is older than this counts as one that reports nothing.
     pub const MAX_AGE: std::time::Duration = std::time::Duration::from_secs(60);
+
+    /// The most directories that a report names as out of space.
+    pub const MAX_DIRECTORIES: usize = 64;
 }
 
 impl Extension for DiskReport {

@@ -24,6 +24,12 @@ pub struct HealthRequest {
     pub ignores_non_redundant: bool,
     /// How long the check for `without_id` waits for a heartbeat of each broker, in milliseconds.
     pub max_wait_ms: i32,
+    /// Whether the active controller describes its balancer without a check of the metadata.
+    #[field(tag = 0)]
+    pub describes_balancer: bool,
+    /// Whether that description may name topics. The client also needs Alter on the cluster.
+    #[field(tag = 1)]
+    pub shows_names: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }
@@ -70,6 +76,12 @@ pub struct HealthReport {
     /// The disks that brokers have reported. Only the active controller knows them.
     #[field(tag = 0)]
     pub disks: Vec<BrokerDiskData>,
+    /// The problems of the balancer, if [requested](HealthRequest::describes_balancer).
+    #[field(tag = 1)]
+    pub balancer_problems: Vec<ProblemData>,
+    /// Sentences about the balancer, if requested.
+    #[field(tag = 2)]
+    pub balancer_notes: Vec<String>,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

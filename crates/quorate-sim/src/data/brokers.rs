@@ -1,6 +1,7 @@
 //! What the runtime and the user's tasks do for a broker: its storage jobs and its fetches.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Wake, Waker};
@@ -32,6 +33,8 @@ const RETRANSMISSION_DELAY: Duration = Duration::from_millis(200);
 /// The usual duration of a job.
 const JOB_TIME: (Duration, Duration) = (Duration::from_micros(100), Duration::from_millis(5));
 
+const STALL_TIME: Duration = Duration::from_secs(4);
+
 /// A disk that no run fills.
 pub(super) const LARGE_DISK: DiskSpace =
     DiskSpace { available_bytes: 1 << 30, total_bytes: 1 << 30 };
@@ -41,6 +44,7 @@ pub(super) struct DataBroker<R: Replication> {
     pub(super) files: MemVfs,
     /// How many times as long as usual its jobs take.
     pub(super) job_slowdown: u32,
+    pub(super) measuring: Measuring,
     pub(super) process: Option<DataProcess<R>>,
     /// The last process, if the simulator has seen it stop cleanly.
     stopped_cleanly: Option<IncarnationId>,
@@ -53,6 +57,17 @@ pub(super) struct DataBroker<R: Replication> {
     moved: BTreeSet<PartitionId>,
     /// How far any process has trimmed, checkpointed or replaced each log.
     released_ends: BTreeMap<PartitionId, Offset>,
+}
+
+/// What happens when a broker measures its disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Measuring {
+    Works,
+    /// The broker's next job takes four seconds. That is usually a measurement.
+    StallsOnce,
+    Fails,
+    /// Nothing can be measured, as on a platform without statistics.
+    Absent,
 }
 
 #[derive(Clone, Copy)]
@@ -74,6 +89,8 @@ pub(super) struct DataProcess<R: Replication> {
     log_ends: BTreeMap<PartitionId, LogEnds>,
     /// Whether the simulator has failed one of its directories or replicas, or filled its disk.
     pub(super) has_storage_fault: bool,
+    /// Whether one of its measurements was absent.
+    pub(super) lacks_measurement: bool,
     is_woken: Arc<WakeFlag>,
 }
 
@@ -104,6 +121,7 @@ impl<R: Replication> DataBroker<R> {
         DataBroker {
             files,
             job_slowdown: 1,
+            measuring: Measuring::Works,
             process: None,
             stopped_cleanly: None,
             closed_logs: BTreeMap::new(),
@@ -279,6 +297,7 @@ impl<R: Replication> DataSimulation<R> {
             has_recovered: false,
             log_ends: BTreeMap::new(),
             has_storage_fault: false,
+            lacks_measurement: false,
             is_woken,
         });
 
@@ -311,7 +330,13 @@ impl<R: Replication> DataSimulation<R> {
         };
 
         let slowdown = self.brokers[&broker].job_slowdown;
-        let time = self.nodes.rng.duration(JOB_TIME.0, JOB_TIME.1) * slowdown;
+        let mut time = self.nodes.rng.duration(JOB_TIME.0, JOB_TIME.1) * slowdown;
+        if let Some(state) = self.brokers.get_mut(&broker)
+            && state.measuring == Measuring::StallsOnce
+        {
+            state.measuring = Measuring::Works;
+            time += STALL_TIME;
+        }
         self.schedule(time, DataEvent::JobEnds { broker, pid });
         if let Some(process) = self.process(broker) {
             process.job = Some(job);
@@ -323,6 +348,7 @@ impl<R: Replication> DataSimulation<R> {
         // The job may close a replica, which then no longer says what it has released.
         self.check_log_starts(id)?;
         let log_ends = self.log_ends(id);
+        let (files, measuring) = (self.brokers[&id].files.clone(), self.brokers[&id].measuring);
         let Some(process) = self.process(id).filter(|process| process.pid == pid) else {
             return Ok(());
         };
@@ -332,7 +358,14 @@ impl<R: Replication> DataSimulation<R> {
 
         let text = job.to_string();
         process.has_recovered |= job.is_assignment();
-        let result = job.run(&mut process.storage);
+        let result = job.run_with_disk(&mut process.storage, |path, space| match measuring {
+            Measuring::Works | Measuring::StallsOnce => Ok(space.or(files.space(path)?)),
+            Measuring::Fails => Err(io::Error::other("a simulated fault")),
+            Measuring::Absent => {
+                process.lacks_measurement = true;
+                Ok(None)
+            }
+        });
         process.log_ends = log_ends;
         self.nodes.note(Some(id), || format!("storage: {text}"));
         self.check_directories()?;

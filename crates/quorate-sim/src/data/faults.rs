@@ -10,7 +10,7 @@ use quorate_storage::vfs::Crash;
 use quorate_types::{DirectoryId, NodeId};
 
 use super::Replication;
-use super::brokers::broker_node;
+use super::brokers::{Measuring, broker_node};
 use super::run::TOPIC;
 use super::simulation::DataSimulation;
 use crate::kafka::driver::Workload;
@@ -242,8 +242,18 @@ impl<R: Replication> DataSimulation<R> {
         for (id, broker) in &mut self.brokers {
             broker.job_slowdown = 1;
             broker.make_room();
+            broker.measuring = Measuring::Works;
+
+            // A process whose first measurement was absent makes no other one.
+            let was_absent =
+                broker.process.as_ref().is_some_and(|process| process.lacks_measurement);
             if let Some((node, _)) = broker_node(&mut self.nodes, *id)
-                && node.broker().replicas().directories().any(|directory| !directory.is_intact())
+                && (was_absent
+                    || node
+                        .broker()
+                        .replicas()
+                        .directories()
+                        .any(|directory| !directory.is_intact()))
             {
                 self.nodes.kill(*id);
             }

@@ -1,29 +1,31 @@
 //! The last phase of a run with the repair: the disks become finite, and only copies fill them. A
-//! write to a full disk fails its directory, as it would stop a real node, and that is a violation.
+//! directory that runs out of space or fails is a violation.
 //!
-//! Each of the two guards gets a case that the other cannot catch:
+//! Each of the three guards gets a case that the others cannot catch:
 //!
 //! 1. A broker is drained, and each other broker has room for one replica. These copies end long
 //!    before the next measurement, so only the controller's own count protects the disks.
 //! 2. An operator moves a partition to a broker that lacks the room. This copy is slow, and only
 //!    the broker's pause protects the disk.
+//! 3. A broker is drained, and the other brokers lack the room but cannot measure. Only the
+//!    controller's refusal of such receivers protects their disks.
 
 use std::time::Duration;
 
-use quorate_broker::replicas::ReplicaStorage;
+use quorate_broker::replicas::{ReplicaDirectory, ReplicaStorage};
 use quorate_metadata::PartitionId;
 use quorate_metadata::balancing::{BrokerMark, PAUSED_CONFIG};
 use quorate_types::{DiskSpace, NodeId};
 
 use super::Replication;
-use super::brokers::LARGE_DISK;
+use super::brokers::{LARGE_DISK, Measuring, broker_node};
 use super::removals::reassignment_request;
 use super::repair::has_moves_with_leader;
 use super::simulation::DataSimulation;
 use super::storage_duties::smallest_log_bytes;
 use crate::kafka::driver::Workload;
 use crate::kafka::marks::cluster_config_request;
-use crate::violation::CheckResult;
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// The time in which each broker measures twice, and reports that.
 const REPORT_TIME: Duration = Duration::from_secs(3);
@@ -65,10 +67,7 @@ impl<R: Replication> DataSimulation<R> {
         let reserve = bytes / 4;
         self.nodes.note(None, || format!("each disk has room for one replica of {bytes} bytes"));
         self.shrink_disks(bytes + reserve * 8 / 5, reserve * 10)?;
-        self.set_mark(leader, Some(BrokerMark::Drain))?;
-        self.run_for(REPORT_TIME * 2)?;
-        self.set_mark(leader, None)?;
-        self.run_for(REPORT_TIME)?;
+        self.drain_for_a_while(leader)?;
 
         let mut target = self.image().topics().partition(largest).unwrap_or_default().replicas;
         if let Some(&receiver) = running.iter().find(|broker| !target.contains(broker)) {
@@ -81,10 +80,57 @@ impl<R: Replication> DataSimulation<R> {
 
             target[0] = receiver;
             self.nodes.send_to_controller(reassignment_request(&[largest], &target))?;
-            self.run_for(SLOW_FETCH_PAUSE * SLOW_FETCH_COUNT)?;
+            self.run_with_room(SLOW_FETCH_PAUSE * SLOW_FETCH_COUNT)?;
             self.slow_follower = None;
         }
+        self.finish_paused_copies()?;
 
+        if self.nodes.rng.one_in(4) {
+            let holders = self.image().topics().partition(largest).unwrap_or_default().replicas;
+            self.restart_without_measurements(&running, &holders)?;
+            self.shrink_disks(reserve * 2, reserve * 10)?;
+            self.drain_for_a_while(holders[0])?;
+            self.finish_paused_copies()?;
+        }
+        Ok(())
+    }
+
+    fn drain_for_a_while(&mut self, broker: NodeId) -> CheckResult {
+        self.set_mark(broker, Some(BrokerMark::Drain))?;
+        self.run_with_room(REPORT_TIME * 2)?;
+        self.set_mark(broker, None)?;
+        self.run_with_room(REPORT_TIME)
+    }
+
+    /// Runs, and checks that no directory runs out of space.
+    fn run_with_room(&mut self, time: Duration) -> CheckResult {
+        let end = self.nodes.now + time;
+        while self.nodes.now < end {
+            self.run_for(SLOW_FETCH_PAUSE)?;
+            for id in self.running_brokers() {
+                if let Some((node, _)) = broker_node(&mut self.nodes, id)
+                    && node.broker().replicas().directories().any(ReplicaDirectory::is_out_of_space)
+                {
+                    let detail = format!("a directory of {id} is out of space");
+                    return Err(InvariantViolation::new("no copy fills a disk", detail));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn restart_without_measurements(&mut self, running: &[NodeId], kept: &[NodeId]) -> CheckResult {
+        for &id in running.iter().filter(|id| !kept.contains(id)) {
+            self.nodes.note(Some(id), || "restarts, and cannot measure any more");
+            self.brokers.entry(id).and_modify(|broker| broker.measuring = Measuring::Absent);
+            self.nodes.shut_down(id)?;
+        }
+        self.run_for(REPORT_TIME)?;
+        self.nodes.start_all()?;
+        self.run_for(REPORT_TIME * 2)
+    }
+
+    fn finish_paused_copies(&mut self) -> CheckResult {
         self.set_free_space(LARGE_DISK.available_bytes, LARGE_DISK.total_bytes)?;
         self.wait_until("a paused copy ends when there is room", |this| {
             Ok(!has_moves_with_leader(this.image()))

@@ -12,6 +12,7 @@ use quorate_protocol::messages::{CreatePartitionsRequest, UnregisterBrokerReques
 use quorate_types::{DiskSpace, NodeId};
 
 use super::Replication;
+use super::brokers::Measuring;
 use super::invariants::violation;
 use super::removals::reassignment_request;
 use super::run::TOPIC;
@@ -25,6 +26,9 @@ pub(super) const BROKER_COUNT: usize = 6;
 const MAX_DEATHS: usize = 2;
 const MAX_PARTITIONS: usize = 4;
 pub(super) const REPLACE_AFTER: Duration = Duration::from_secs(1);
+
+/// How long an operator leaves diverged logs to the controller.
+const OPERATOR_DELAY: Duration = Duration::from_secs(5);
 
 const REPLACEMENT_FIRST: &str = "a replica is removed only when its replacement is in sync";
 const ISR_KEPT: &str = "a repair shrinks the ISR only if all remaining replicas are in sync";
@@ -58,7 +62,7 @@ impl<R: Replication> DataSimulation<R> {
             7 => self.add_partition()?,
             8 => self.stop_replicas_during_copy(id, holder)?,
             9 => self.shrink_disk(holder),
-            _ => {}
+            _ => self.break_measurements(),
         }
 
         if self.nodes.rng.one_in(2) {
@@ -111,6 +115,18 @@ impl<R: Replication> DataSimulation<R> {
         files.set_space(Some(DiskSpace::of_share(total, used)));
         self.nodes
             .note(Some(broker), || format!("uses {used} bytes, and its disk shrinks to {total}"));
+    }
+
+    fn break_measurements(&mut self) {
+        let id = self.random_broker();
+        let fault =
+            [Measuring::StallsOnce, Measuring::Fails, Measuring::Absent][self.nodes.rng.index(3)];
+        if let Some(broker) =
+            self.brokers.get_mut(&id).filter(|broker| broker.measuring == Measuring::Works)
+        {
+            broker.measuring = fault;
+            self.nodes.note(Some(id), || format!("its measuring changes to {fault:?}"));
+        }
     }
 
     fn add_partition(&mut self) -> CheckResult {
@@ -169,7 +185,8 @@ impl<R: Replication> DataSimulation<R> {
         Err(violation(COMPLETED, id, format!("{:?}", self.image().topics().partition(id))))
     }
 
-    /// Moves all of three replicas but the one on `kept`. Returns the receivers.
+    /// Moves two replicas at once. Of three replicas, the one on `kept` stays. Returns the
+    /// receivers.
     fn move_two_replicas(
         &mut self,
         id: PartitionId,
@@ -178,13 +195,14 @@ impl<R: Replication> DataSimulation<R> {
         let partition = self.image().topics().partition(id).unwrap_or_default();
         let mut receivers = self.shuffled_brokers();
         receivers.retain(|broker| !partition.has_replica(*broker));
-        receivers.truncate(if self.invariants.settings.replication_factor == 3 { 2 } else { 0 });
+        let factor = self.invariants.settings.replication_factor;
+        receivers.truncate(if factor > 1 { 2 } else { 0 });
 
         if let [first, second] = receivers[..] {
-            self.nodes.note(None, || {
-                format!("the operator moves partition {} to {kept}, {receivers:?}", id.index)
-            });
-            self.nodes.send_to_controller(reassignment_request(&[id], &[kept, first, second]))?;
+            let target = &[kept, first, second][3 - factor..];
+            self.nodes
+                .note(None, || format!("the operator moves partition {} to {target:?}", id.index));
+            self.nodes.send_to_controller(reassignment_request(&[id], target))?;
         }
         Ok(receivers)
     }
@@ -205,7 +223,10 @@ impl<R: Replication> DataSimulation<R> {
         self.nodes.net.block(blocked, leader);
         self.run_for(session_timeout)?;
 
-        let followers = partition.replicas.iter().copied().filter(|node| *node != leader);
+        // With fewer replicas than the minimum ISR, the others could go on committing without it.
+        let is_capped = partition.replicas.len() < self.invariants.settings.min_isr;
+        let followers =
+            partition.replicas.iter().copied().filter(|node| *node != leader && !is_capped);
         for broker in followers.chain([complete]) {
             self.nodes.shut_down(broker)?;
             self.run_for(session_timeout)?;
@@ -324,6 +345,7 @@ impl<R: Replication> DataSimulation<R> {
         let mut marks: BTreeMap<_, _> = self.brokers.keys().map(|id| (*id, None)).collect();
         marks.insert(drained, Some(BrokerMark::Drain));
         let mut started_at = None;
+        let mut operator_at = self.nodes.now + OPERATOR_DELAY;
         self.wait_until(RESTORED, |this| {
             // The other brokers may still be starting.
             let named =
@@ -336,6 +358,10 @@ impl<R: Replication> DataSimulation<R> {
             }
             if this.image().balancer_settings().is_paused {
                 this.nodes.send_to_controller(cluster_config_request(PAUSED_CONFIG, "false"))?;
+            }
+            if this.nodes.now >= operator_at {
+                operator_at = this.nodes.now + OPERATOR_DELAY;
+                this.choose_between_diverged_logs()?;
             }
 
             let is_restored = |id: &PartitionId| {

@@ -49,7 +49,12 @@ impl DurabilitySettings {
         let replication_factor = 1 + rng.index(3);
         DurabilitySettings {
             replication_factor,
-            min_isr: self.min_isr.min(1 + rng.index(replication_factor)),
+            // A minimum above the factor is capped by the replicas, and so changes during a move.
+            min_isr: if rng.one_in(4) {
+                replication_factor + 1
+            } else {
+                self.min_isr.min(1 + rng.index(replication_factor))
+            },
             allows_unclean_election: rng.one_in(2),
             has_forced_elections: rng.one_in(2),
             // The only replica of a partition leads even without its files, as in Kafka.

@@ -5,6 +5,8 @@
 //! [`VfsFile::sync`], and names after [`Vfs::sync_dir`]. After a failed sync, the state of all data
 //! written since the last successful sync is unknown.
 
+#[cfg(feature = "write")]
+mod ballast;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 #[cfg(feature = "write")]
@@ -20,6 +22,8 @@ use std::{fmt, io};
 use bytes::Bytes;
 use quorate_types::DiskSpace;
 
+#[cfg(feature = "write")]
+pub use ballast::{keep_ballast, release_ballast};
 #[cfg(feature = "write")]
 pub use mem::{Crash, MemVfs};
 pub use os::OsVfs;
@@ -81,19 +85,40 @@ pub trait Vfs: fmt::Debug + Send + Sync + 'static {
         Ok(None)
     }
 
+    /// The free and the total number of inodes on the disk of a directory, if they are limited.
+    fn inodes(&self, dir: &Path) -> Option<(u64, u64)> {
+        let _ = dir;
+        None
+    }
+
     /// The space of a node that may keep `capacity` bytes in the files of `dir`, not counting
-    /// subdirectories. Use a capacity for nodes that share a disk. Without one, the result is the
-    /// [space](Self::space) of the whole disk.
+    /// subdirectories. Use a capacity for nodes that share a disk. Without one, the capacity is
+    /// that of the whole [disk](Self::space).
+    ///
+    /// The available bytes are the least of what is left of the capacity, the disk's free bytes,
+    /// and the same share of the capacity as is free of the [inodes](Self::inodes).
     fn space_within(&self, dir: &Path, capacity: Option<u64>) -> io::Result<Option<DiskSpace>> {
-        let Some(capacity) = capacity else {
-            return self.space(dir);
+        let disk = self.space(dir)?;
+        let mut space = match (capacity, disk) {
+            (None, None) => return Ok(None),
+            (None, Some(disk)) => disk,
+            (Some(capacity), _) => {
+                let mut used = 0u64;
+                for file in self.list(dir)?.into_iter().filter(|entry| !entry.is_dir) {
+                    used = used.saturating_add(self.file_size(&dir.join(file.name))?);
+                }
+                DiskSpace::of_share(capacity, used)
+            }
         };
 
-        let mut used = 0u64;
-        for file in self.list(dir)?.into_iter().filter(|entry| !entry.is_dir) {
-            used = used.saturating_add(self.file_size(&dir.join(file.name))?);
-        }
-        Ok(Some(DiskSpace::of_share(capacity, used)))
+        let by_inodes = self.inodes(dir).and_then(|(free, total)| {
+            let bytes =
+                (u128::from(space.total_bytes) * u128::from(free)).checked_div(total.into());
+            u64::try_from(bytes?).ok()
+        });
+        let limits = disk.map(|disk| disk.available_bytes).into_iter().chain(by_inodes);
+        space.available_bytes = limits.fold(space.available_bytes, u64::min);
+        Ok(Some(space))
     }
 
     /// The length of a file in bytes, or 0 if the file does not exist.
@@ -144,6 +169,12 @@ pub trait VfsFile: fmt::Debug + Send + Sync {
     /// Changes the length of the file.
     fn truncate(&self, len: u64) -> io::Result<()>;
 
+    /// Makes the file at least `len` bytes long, and takes that much space on the disk.
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        let end = self.len()?;
+        self.write_at(end, &vec![0; len.saturating_sub(end) as usize])
+    }
+
     /// Makes the content and the length durable.
     fn sync(&self) -> io::Result<()>;
 
@@ -190,8 +221,10 @@ pub fn replace_file(vfs: &dyn Vfs, path: &Path, bytes: &[u8]) -> io::Result<()> 
     // The content is durable before the rename. Otherwise a crash could leave the name with an
     // empty file, and neither the old nor the new content.
     let file = vfs.open(temporary, OpenMode::Truncate)?;
-    file.write_at(0, bytes)?;
-    file.sync()?;
+    file.write_at(0, bytes).and_then(|()| file.sync()).inspect_err(|_| {
+        // The part that was written may have taken the last free bytes of the disk.
+        let _ = vfs.remove(temporary);
+    })?;
 
     // Until the directory is synced, a crash can bring the old file back.
     vfs.rename(temporary, path)?;

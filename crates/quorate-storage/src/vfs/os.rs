@@ -105,6 +105,13 @@ impl Vfs for OsVfs {
         };
         Ok(Some(space).filter(|space| space.total_bytes > 0))
     }
+
+    #[cfg(all(target_os = "linux", feature = "write"))]
+    #[allow(clippy::useless_conversion, reason = "the types depend on the platform")]
+    fn inodes(&self, dir: &Path) -> Option<(u64, u64)> {
+        let stats = nix::sys::statvfs::statvfs(dir).ok().filter(|stats| stats.files() > 0)?;
+        Some((stats.files_available().into(), stats.files().into()))
+    }
 }
 
 fn open_or_create(path: &Path, mode: OpenMode) -> io::Result<File> {
@@ -191,6 +198,12 @@ impl VfsFile for OsFile {
 
     fn truncate(&self, len: u64) -> io::Result<()> {
         self.0.set_len(len)
+    }
+
+    #[cfg(all(target_os = "linux", feature = "write"))]
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        let len = len.try_into().map_err(io::Error::other)?;
+        Ok(nix::fcntl::posix_fallocate(&self.0, 0, len)?)
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -4,8 +4,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use quorate_metadata::balancing::OUT_OF_SPACE_CONFIG;
 use quorate_metadata::{ConfigKind, LeaderRecovery};
-use quorate_protocol::records::ConfigRecord;
+use quorate_protocol::records::{ConfigRecord, MetadataRecord, PartitionChangeRecord};
 use quorate_types::{ErrorCode, LeaderEpoch, PartitionEpoch};
 
 use super::*;
@@ -590,4 +591,83 @@ fn all_waiters_for_the_same_offset_are_woken() {
 
     leader.append(1);
     assert_eq!(wakes.count(), 2);
+}
+
+/// Broker 1 leads a partition whose minimum ISR is 2, and which moves to the brokers 2 and 3.
+fn moving_leader() -> Leader {
+    let mut test = TestReplicas::new();
+    test.log.add_topic(1, "t").set_topic_config("t", "min.insync.replicas", "2");
+    test.log.add_partition(1, 0, &[1], &[1]);
+    test.log.push_record(MetadataRecord::PartitionChange(PartitionChangeRecord {
+        topic_id: partition_id(1, 0).topic.0,
+        partition_id: 0,
+        replicas: Some(vec![2, 3, 1]),
+        directories: Some([2, 3, 1].map(|broker| broker_directory(broker).0).into()),
+        adding_replicas: Some(vec![2, 3]),
+        removing_replicas: Some(vec![1]),
+        ..Default::default()
+    }));
+    test.publish();
+    Leader { isr: test.isr_of(partition_id(1, 0)), test, now: MonoTime::ZERO }
+}
+
+#[test]
+fn unfinished_copies_do_not_raise_the_minimum_isr() {
+    let mut leader = moving_leader();
+    assert_eq!(leader.isr.check_append(true), Ok(()));
+    leader.append(5);
+    assert_eq!(leader.high_watermark(), 5);
+
+    leader.fetch(2, 5);
+    assert_eq!(leader.take_proposed(), [1, 2]);
+    leader.append(6);
+    assert_eq!((leader.isr.check_append(true), leader.high_watermark()), (Ok(()), 5));
+    leader.fetch(2, 6);
+    assert_eq!(leader.high_watermark(), 6, "the controller may be down");
+}
+
+#[test]
+fn a_copy_that_has_left_the_isr_counts_before_the_metadata_shows_it_in_the_elr() {
+    let mut leader = moving_leader();
+    leader.fetch(2, 0);
+    assert_eq!(leader.take_proposed(), [1, 2]);
+    leader.respond(Ok(committed(2, &[1, 2])));
+
+    leader.append(5);
+    leader.advance_to(60_000);
+    assert_eq!(leader.take_proposed(), [1]);
+    leader.respond(Ok(committed(3, &[1])));
+    leader.change_metadata(|log| log.set_topic_config("t", "retention.ms", "1"));
+    assert_eq!(leader.high_watermark(), 0);
+}
+
+#[test]
+fn a_follower_that_is_out_of_space_leaves_the_isr_as_soon_as_it_stores_nothing() {
+    let mut leader = Leader::new(&[1, 2, 3]);
+    leader.change_metadata(|log| {
+        log.push_record(MetadataRecord::Config(ConfigRecord {
+            resource_type: ConfigKind::BROKER.0,
+            resource_name: "3".to_owned(),
+            name: OUT_OF_SPACE_CONFIG.to_owned(),
+            value: Some(broker_directory(3).to_string()),
+            ..Default::default()
+        }))
+    });
+    leader.fetch(3, 0);
+    assert_eq!(leader.take_proposed(), NOTHING);
+
+    leader.append(5);
+    leader.fetch(2, 5);
+    leader.fetch(3, 0);
+    assert_eq!(leader.take_proposed(), NOTHING, "the metadata may be outdated");
+    leader.fetch(3, 0);
+    assert_eq!((leader.take_proposed(), leader.high_watermark()), (vec![1, 2], 0));
+    leader.respond(Ok(committed(1, &[1, 2])));
+    assert_eq!(leader.high_watermark(), 5, "no commit waits for the next lag check");
+
+    leader.append(6);
+    leader.fetch(3, 0);
+    assert_eq!(leader.take_proposed(), NOTHING);
+    leader.fetch(3, 5);
+    assert_eq!(leader.take_proposed(), [1, 2, 3]);
 }

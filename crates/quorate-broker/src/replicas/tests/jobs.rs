@@ -35,6 +35,50 @@ fn replicas_are_removed_first_then_led_then_followed() {
 }
 
 #[test]
+fn a_role_waits_for_at_most_eight_opens_and_the_reported_offset_for_all() {
+    let mut test = TestReplicas::new();
+    test.log.add_topic(9, "older").add_partition(9, 0, &[2, 1], &[2, 1]);
+    test.publish();
+    test.take_outputs();
+
+    test.log.add_topic(1, "new");
+    for index in 0..2000 {
+        test.log.add_partition(1, index, &[1, 2], &[1, 2]);
+    }
+    test.apply_metadata();
+    let running = test.replicas.poll_job().expect("a job");
+    test.log.change_partition(9, 0, &[1], Some(1));
+    test.apply_metadata();
+    test.finish_job(running);
+    assert_eq!(applied_ends(&mut test), []);
+
+    let calls = test.run_jobs();
+    assert_eq!((calls.len(), &*calls[8]), (2001, "lead older-0@1"));
+    assert_eq!(applied_ends(&mut test), [test.log.end]);
+}
+
+#[test]
+fn all_removals_precede_a_new_log_and_the_end_of_the_storage() {
+    for is_stopped in [false, true] {
+        let mut test = TestReplicas::new();
+        test.log.add_topic(2, "t");
+        for index in 0..20 {
+            test.log.add_partition(2, index, &[1], &[1]);
+        }
+        test.publish();
+
+        test.log.remove_topic(2).add_topic(1, "t").add_partition(1, 0, &[1], &[1]);
+        test.apply_metadata();
+        if is_stopped {
+            test.replicas.close();
+        }
+        let calls = test.run_jobs();
+        assert!(calls[..20].iter().all(|call| call.starts_with("remove")), "{calls:?}");
+        assert_eq!(calls[20..], [if is_stopped { "close" } else { "lead t-0@0" }]);
+    }
+}
+
+#[test]
 fn a_topic_that_was_created_and_deleted_between_two_jobs_is_ignored() {
     let mut test = TestReplicas::new();
     test.log.add_topic(1, "brief").add_partition(1, 0, &[1], &[1]);

@@ -19,8 +19,10 @@ fn start(end: i64) -> (TestReplicas, PartitionReplica<Vec<LogEntry>>) {
     test.storage.on_disk = vec![(id, broker_directory(1))];
     test.log.add_topic(1, "t").add_partition(1, 0, &[2, 1], &[2, 1]);
     test.apply_metadata();
-    let recover = test.replicas.poll_job().unwrap();
-    test.finish_job(recover);
+    for _recover_and_measure in 0..2 {
+        let job = test.replicas.poll_job().unwrap();
+        test.finish_job(job);
+    }
 
     let result = test.replicas.poll_job().unwrap().run(&mut test.storage);
     let assigned = &test.storage.replicas[&id];

@@ -6,6 +6,7 @@ mod failed_replicas;
 mod isr;
 mod jobs;
 mod lost_entries;
+mod out_of_space;
 mod removals;
 mod replication;
 mod trimming;

@@ -183,9 +183,9 @@ fn is_balanced(amounts: &[u64], measure: Measure) -> bool {
     }
 }
 
-/// Warns that these partitions refuse writes while their only replica moves. The copy counts as a
-/// second replica, so a minimum ISR of 2 applies until it is in sync. Without an image, the minimum
-/// is not known.
+/// Warns that these partitions refuse writes while their only replica moves. Kafka counts the copy
+/// as a second replica, so a minimum ISR of 2 applies until it is in sync. Without an image, the
+/// minimum is not known.
 pub fn single_replica_note<'a>(
     image: Option<&MetadataImage>,
     partitions: impl Iterator<Item = (&'a str, i32)>,
@@ -197,11 +197,13 @@ pub fn single_replica_note<'a>(
         stored.is_some_and(|value| value.trim() == "1")
     };
 
-    let affected = partitions.filter(|(topic, _)| !has_minimum_of_one(topic));
+    let may_have_kafka =
+        image.is_none_or(|image| image.brokers().any(|broker| !broker.endpoints.is_empty()));
+    let affected = partitions.filter(|(topic, _)| may_have_kafka && !has_minimum_of_one(topic));
     let names: Vec<String> = affected.map(|(topic, index)| format!("{topic}-{index}")).collect();
     (!names.is_empty()).then(|| {
         format!(
-            "While its only replica moves, a partition with a minimum ISR above 1 refuses writes with acks=all: {}. To \
+            "While its only replica moves, a partition with a minimum ISR above 1 refuses writes with acks=all on Kafka's brokers: {}. To \
              avoid that, first run `quorate configs --topic NAME --set {KEY}=1`.",
             name_partitions(&names)
         )

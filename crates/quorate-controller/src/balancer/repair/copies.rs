@@ -9,9 +9,9 @@
 //!    end would throw hours of work away.
 //! 3. **The timeout doubles whenever the partition gives up a running receiver.** Otherwise a copy
 //!    that shows no progress and needs longer than the timeout would be restarted for ever.
-//! 4. **A partition that is down to one of three or more replicas begins with a timeout of a
-//!    minute,** if the receiver reports its progress. Other partitions wait longer, because the
-//!    next receiver may be in a worse rack.
+//! 4. **A copy whose receiver reports its progress begins with a shorter timeout,** by default five
+//!    minutes, and one minute if the partition is down to one of three or more replicas. A minute
+//!    for all would abandon large copies that begin slowly, for a receiver in a worse rack.
 //! 5. **A broker's stalls count against it until it finishes a copy.** Otherwise a partition would
 //!    alternate between two receivers that never catch up. All stalls are forgotten after a timeout
 //!    without any copy, because they say little about the next repair.
@@ -39,7 +39,7 @@ const STEP_BYTES: u64 = 16 << 20;
 /// The smallest fraction of a slot is one part.
 pub(super) const PARTS_PER_SLOT: usize = 128;
 
-/// The first timeout of rule 4.
+/// The shortest timeout of rule 4.
 const LAST_REPLICA_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Default)]
@@ -75,6 +75,8 @@ pub(super) struct CopyProgress {
     grown_at: MonoTime,
     grown_bytes: u64,
     largest_bytes: u64,
+    /// Whether its receiver has reported sizes. A receiver whose measurements fail pauses the copy.
+    is_measured: bool,
     is_stalled: bool,
     /// Whether it has ever stalled.
     has_stalled: bool,
@@ -88,6 +90,7 @@ impl CopyProgress {
             grown_at: now,
             grown_bytes: 0,
             largest_bytes: 0,
+            is_measured: false,
             is_stalled: false,
             has_stalled: false,
         }
@@ -236,15 +239,18 @@ impl Copies {
 
         let mut copies = BTreeMap::new();
         for broker in awaited_replicas(partition) {
-            // Rules 3 and 4.
-            let mut timeout = input.settings.copy_timeout();
-            if has_last_replica && input.disks.measurement(broker).is_some() {
-                timeout = timeout.min(LAST_REPLICA_TIMEOUT);
-            }
-            let timeout = timeout.saturating_mul(2u32.saturating_pow(doublings));
-
             let known = earlier.and_then(|earlier| earlier.copies.get(&broker)).copied();
             let mut copy = known.unwrap_or(CopyProgress::new(input.now));
+
+            // Rules 3 and 4.
+            copy.is_measured |= input.disks.measurement(broker).is_some_and(|disk| disk.has_sizes);
+            let timeout = match (copy.is_measured, has_last_replica) {
+                (false, _) => input.settings.copy_timeout(),
+                (true, false) => input.settings.measured_copy_timeout(),
+                (true, true) => input.settings.measured_copy_timeout().min(LAST_REPLICA_TIMEOUT),
+            };
+            let timeout = timeout.saturating_mul(2u32.saturating_pow(doublings));
+
             let bytes = input.disks.copied_bytes(id, broker);
             if copy.update(input.now, bytes, has_leader, timeout) {
                 self.new_stalls.push((id, broker));

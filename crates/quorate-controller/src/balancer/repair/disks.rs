@@ -4,7 +4,8 @@
 //! room of a broker is its measured free space, minus:
 //!
 //! - the rest of each copy that is in progress, whoever began it;
-//! - the rest of each copy that has ended since the measurement.
+//! - the rest of each copy that has ended since the measurement;
+//! - each replica that it has lost with a disk, and that has no leader to copy from yet.
 //!
 //! Likewise, a full broker counts as relieved of the replicas that are leaving it, or that have
 //! left since the measurement.
@@ -33,7 +34,7 @@ pub(super) struct RecentChanges {
     since: Option<(Offset, MonoTime)>,
     adding: MovingReplicas,
     removing: MovingReplicas,
-    /// The size of each copy that was taken back, and when that happened.
+    /// The least size of each copy that was taken back, and when that happened.
     taken_back: BTreeMap<PartitionId, (u64, MonoTime)>,
 }
 
@@ -58,7 +59,7 @@ struct EndedMove {
 pub(super) enum DiskState {
     /// The broker may report, but has sent no usable measurement yet.
     Awaited,
-    /// The broker reports nothing, like Kafka's. Nothing guards its disks.
+    /// The broker reports nothing, like Kafka's, or its storage hangs.
     Silent,
     Measured,
 }
@@ -141,6 +142,7 @@ impl RecentChanges {
 
         self.adding.forget_measured(reported, now);
         self.removing.forget_measured(reported, now);
+        self.taken_back.retain(|_, (_, time)| now.since(*time) < TAKE_BACK_MEMORY);
     }
 
     pub(super) fn on_partition_changed(
@@ -164,17 +166,15 @@ impl RecentChanges {
     pub(super) fn on_topic_removed(&mut self, topic: TopicId) {
         self.adding.forget_topic(topic);
         self.removing.forget_topic(topic);
-        self.taken_back.retain(|id, _| id.topic != topic);
     }
 
     pub(super) fn on_taken_back(&mut self, id: PartitionId, bytes: u64, now: MonoTime) {
-        let earlier = self.taken_back_bytes(id, now).unwrap_or(0);
+        let earlier = self.taken_back_bytes(id).unwrap_or(0);
         self.taken_back.insert(id, (bytes.max(earlier), now));
     }
 
-    fn taken_back_bytes(&self, id: PartitionId, now: MonoTime) -> Option<u64> {
-        let (bytes, time) = self.taken_back.get(&id)?;
-        (now.since(*time) < TAKE_BACK_MEMORY).then_some(*bytes)
+    fn taken_back_bytes(&self, id: PartitionId) -> Option<u64> {
+        self.taken_back.get(&id).map(|(bytes, _)| *bytes)
     }
 }
 
@@ -192,11 +192,21 @@ impl Disks {
         let (first_offset, since) = self.recent.since.unwrap_or_default();
         let is_new = self.now.since(since) <= DiskReport::MAX_AGE;
         match self.measurement(broker) {
-            Some(disk) if is_new && disk.metadata_end < first_offset => DiskState::Awaited,
-            Some(_) => DiskState::Measured,
-            None if self.reported.is_unheard(broker, self.now) => DiskState::Awaited,
-            None => DiskState::Silent,
+            _ if self.reported.is_silent(broker, self.now) => DiskState::Silent,
+            Some(disk) if !is_new || disk.metadata_end >= first_offset => DiskState::Measured,
+            _ => DiskState::Awaited,
         }
+    }
+
+    /// Whether the broker reports the sizes of its replicas, or may be about to.
+    pub(super) fn may_report_sizes(&self, broker: NodeId) -> bool {
+        self.state(broker) != DiskState::Silent
+            && self.measurement(broker).is_none_or(|disk| disk.has_sizes)
+    }
+
+    /// Whether each replica would keep committing during a move, whatever the minimum ISR.
+    pub(super) fn commits_while_moving(&self, partition: &Partition) -> bool {
+        partition.replicas.iter().all(|node| self.reported.commits_while_moving(*node))
     }
 
     /// The last measurement of a broker, even if it is too old to choose a receiver by.
@@ -204,12 +214,12 @@ impl Disks {
         self.reported.get(broker, self.now)
     }
 
-    /// The size that a leader of the partition has reported. If the current leader is silent,
+    /// The size that a leader of the partition has reported. If the current leader reports none,
     /// nothing corrects that size any more, so it does not count.
     pub(super) fn reported_size(&self, id: PartitionId) -> Option<u64> {
         let size = self.reported.size(id)?;
         let leader = self.image.topics().partition(id)?.leader;
-        leader.is_none_or(|leader| self.state(leader) != DiskState::Silent).then_some(size)
+        leader.is_none_or(|leader| self.may_report_sizes(leader)).then_some(size)
     }
 
     /// The size of a copy at the measurement of its receiver, or 0 if that is not known.
@@ -220,19 +230,46 @@ impl Disks {
 
     /// The room that a new replica of the partition needs at least.
     pub(super) fn needed_bytes(&self, id: PartitionId) -> u64 {
-        self.reported_size(id).max(self.recent.taken_back_bytes(id, self.now)).unwrap_or(0)
-    }
-
-    /// Whether a copy of the partition has ever filled a disk, and its size is still unknown. Only
-    /// a repair is worth another attempt.
-    pub(super) fn may_overflow_again(&self, id: PartitionId) -> bool {
-        self.recent.taken_back.contains_key(&id) && self.reported_size(id).is_none()
+        self.reported_size(id).max(self.recent.taken_back_bytes(id)).unwrap_or(0)
     }
 
     /// For each broker, the bytes that its copies have added since its measurement, or will add.
     pub(super) fn unmeasured_bytes(&self) -> BTreeMap<NodeId, u64> {
         let rest = |id, broker| self.needed_bytes(id).saturating_sub(self.copied_bytes(id, broker));
-        self.recent.adding.sum(|id, broker| self.has_replica(id, broker), rest)
+        let mut sums = self.recent.adding.sum(|id, broker| self.has_replica(id, broker), rest);
+        for (broker, bytes) in self.lost_replicas() {
+            let sum = sums.entry(broker).or_default();
+            *sum = sum.saturating_add(bytes);
+        }
+        sums
+    }
+
+    /// The brokers and the sizes of the replicas that have neither their files nor a leader. Such a
+    /// broker looks empty, but nothing will pause these replicas once a leader returns.
+    ///
+    /// After a failover, no running broker knows such a size. Counting it as no room could block
+    /// the repair for good, so it is estimated by the topic's other partitions, or else by all.
+    fn lost_replicas(&self) -> Vec<(NodeId, u64)> {
+        let mut averages = BTreeMap::new();
+        let mut average =
+            |topic| *averages.entry(topic).or_insert_with(|| self.reported.average_size(topic));
+
+        let mut lost = Vec::new();
+        for (id, partition) in self.image.topics().leaderless() {
+            // The broker may not have reported its new directory yet.
+            let is_lost = |node: &NodeId| {
+                let known = self.image.broker(*node).zip(partition.directory(*node));
+                !partition.adding.contains(node)
+                    && known.is_some_and(|(broker, directory)| {
+                        directory.is_placeholder() || !broker.has_online_dir(directory)
+                    })
+            };
+            for node in partition.replicas.iter().copied().filter(is_lost) {
+                let bytes = self.reported.size(id).or_else(|| average(Some(id.topic)));
+                lost.push((node, bytes.or_else(|| average(None)).unwrap_or(0)));
+            }
+        }
+        lost
     }
 
     /// For each broker, the bytes that it has removed since its measurement, or will remove.

@@ -53,6 +53,8 @@ pub(super) struct DownBrokers {
     pub lagging: BTreeSet<NodeId>,
     /// The brokers that have run for the delay.
     pub settled: BTreeSet<NodeId>,
+    /// The other running brokers that have no replicas, with the rest of their delay.
+    pub fill_countdowns: BTreeMap<NodeId, Duration>,
     /// The brokers that make up an outage, if there is one.
     pub outage: Vec<NodeId>,
     /// The other brokers that are down and have replicas, with the time until each is dead.
@@ -152,8 +154,13 @@ impl DownClocks {
             image.brokers().filter(|broker| broker.is_active() && broker.worker.is_none());
         let since = |id| self.running_since.get(&id).copied().unwrap_or(now);
         self.running_since = running.map(|broker| (broker.id, since(broker.id))).collect();
-        let settled = self.running_since.iter().filter(|(_, since)| now.since(**since) >= delay);
-        brokers.settled = settled.map(|(id, _)| *id).collect();
+        for (&id, &since) in &self.running_since {
+            if now.since(since) >= delay {
+                brokers.settled.insert(id);
+            } else if !holders.contains(&id) {
+                brokers.fill_countdowns.insert(id, delay - now.since(since));
+            }
+        }
 
         let is_leaving = |id: &NodeId| brokers.dead.contains(id) || is_draining(*id);
         brokers.leaving = holders.iter().copied().filter(is_leaving).collect();

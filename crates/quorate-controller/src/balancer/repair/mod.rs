@@ -23,7 +23,7 @@
 //!   are left alone.
 //! - **A covered copy on a full disk is taken back at once,** even during a pause or without
 //!   another receiver. The broker has paused the copy, but writes to its other replicas go on, and
-//!   need the space.
+//!   need the space. A copy that replaces no replica stays paused until it has stalled.
 //! - **The repair has a job of its own,** so a user's balancer that panics or hangs cannot stop it.
 //! - **Only the deaths and the reassignments are replicated.** A new active controller restarts the
 //!   clocks.
@@ -31,6 +31,7 @@
 mod copies;
 mod disks;
 mod down_brokers;
+mod freed_space;
 mod plan;
 mod rebalance;
 mod receivers;
@@ -45,7 +46,6 @@ use quorate_metadata::balancing::{
     BalancerSettings, DEAD_CONFIG, REBALANCE_CONFIG, REPLACE_AFTER_CONFIG,
 };
 use quorate_metadata::{ConfigResource, MetadataImage, NodeList, Partition, PartitionId};
-use quorate_placement::TopicDescriber;
 use quorate_placement::balancer::{Move, MoveReason};
 use quorate_protocol::records::MetadataRecord;
 use quorate_types::{MonoTime, NodeId, Offset, TopicId};
@@ -53,6 +53,7 @@ use quorate_types::{MonoTime, NodeId, Offset, TopicId};
 use self::copies::{Copies, CopyProgress};
 use self::disks::{Disks, RecentChanges};
 use self::down_brokers::{DownBrokers, DownClocks, has_replicas, is_obsolete_death};
+use self::freed_space::FreedSpace;
 use self::plan::{Action, PlannedChange, RepairInput, RepairPlan};
 use self::receivers::{best_target, max_violations, may_receive};
 use super::plan::has_same_layout;
@@ -81,6 +82,7 @@ pub(super) struct RepairState {
     /// The covered reassignments that have ended since the last plan began.
     ended: BTreeSet<PartitionId>,
     recent: RecentChanges,
+    freed: FreedSpace,
     /// The number of replicas in offline directories that the last plan has found.
     offline_replicas: usize,
     sample_position: u64,
@@ -178,7 +180,7 @@ pub(super) fn run_task(
     };
 
     let changes = take_plan(proposal)?;
-    update_brokers(proposal, delay)?;
+    update_brokers(proposal, delay, settings.is_rebalancing())?;
     make_changes(controller, proposal, settings, &changes)?;
 
     // The next plan must know of the copies that these records begin, so it gets the next run.
@@ -197,7 +199,11 @@ pub(super) fn remove_obsolete_deaths(proposal: &mut Proposal<'_>) -> Result<(), 
 }
 
 /// Advances the clocks, stores new deaths, and reports what has changed.
-fn update_brokers(proposal: &mut Proposal<'_>, delay: Duration) -> Result<(), EarlyReturn> {
+fn update_brokers(
+    proposal: &mut Proposal<'_>,
+    delay: Duration,
+    is_rebalancing: bool,
+) -> Result<(), EarlyReturn> {
     let image = proposal.state().clone();
     let now = proposal.now();
     let brokers = proposal.soft_state_mut().balancer.repair.clocks.update(&image, now, delay);
@@ -221,6 +227,8 @@ fn update_brokers(proposal: &mut Proposal<'_>, delay: Duration) -> Result<(), Ea
     status.leaving_brokers = brokers.leaving.into_iter().collect();
     status.outage = brokers.outage;
     status.countdowns = brokers.countdowns;
+    status.fill_countdowns = brokers.fill_countdowns;
+    status.fill_countdowns.retain(|_, _| is_rebalancing);
 
     if earlier.outage.is_empty() && !status.outage.is_empty() {
         let obstacles = status.describe(true);
@@ -280,6 +288,7 @@ fn take_plan(proposal: &mut Proposal<'_>) -> Result<Vec<PlannedChange>, EarlyRet
     };
 
     state.repair.copies = Arc::new(plan.copies);
+    state.repair.freed = plan.freed;
     state.repair.sample_position = plan.sample_position;
     state.repair.offline_replicas = plan.offline_replicas;
     Ok(plan.changes)
@@ -337,6 +346,7 @@ fn repair_if_due(
         brokers: repair.brokers.clone(),
         copies: repair.copies.clone(),
         ended: std::mem::take(&mut repair.ended),
+        freed: repair.freed.clone(),
         sample_position: repair.sample_position,
     };
     match repair.planner.begin_plan(controller, input, now) {
@@ -406,12 +416,9 @@ fn start_replacement(
 
     let active = ActiveBrokers::from_proposal(proposal);
     let RepairState { brokers, copies, .. } = &proposal.soft_state().balancer.repair;
-    let has_reason = match reason {
-        MoveReason::Repair => {
-            brokers.is_leaving(image, partition, from) || copies.is_stalled(id, from)
-        }
-        _ => partition.replicas.len() >= controller.topic_rules(image, topic.name()).min_isr,
-    };
+    let has_reason = reason != MoveReason::Repair
+        || brokers.is_leaving(image, partition, from)
+        || copies.is_stalled(id, from);
     let has_receiver = if partition.has_replica(to) {
         !brokers.is_leaving(image, partition, to)
     } else {

@@ -10,8 +10,9 @@ use quorate_placement::balancer::MoveReason;
 use quorate_types::{MonoTime, NodeId, PartitionEpoch, catch_panic};
 
 use super::copies::Copies;
-use super::disks::{DiskState, Disks};
+use super::disks::Disks;
 use super::down_brokers::DownBrokers;
+use super::freed_space::FreedSpace;
 use super::rebalance::Rebalancer;
 use super::receivers::{Demand, Purpose, Receivers};
 use crate::balancer::plan::{PlanContext, shorten};
@@ -35,6 +36,7 @@ pub(super) struct RepairInput {
     /// The copies as of the last plan, and the reassignments among them that have ended since.
     pub copies: Arc<Copies>,
     pub ended: BTreeSet<PartitionId>,
+    pub freed: FreedSpace,
     /// Where the sample of the rebalancing continues.
     pub sample_position: u64,
 }
@@ -43,6 +45,7 @@ pub(super) struct RepairInput {
 pub(super) struct RepairPlan {
     pub changes: Vec<PlannedChange>,
     pub copies: Copies,
+    pub freed: FreedSpace,
     pub waiting: BTreeMap<WaitReason, WaitingPartitions>,
     pub blocked: BTreeMap<NodeId, BlockedReplicas>,
     pub offline_replicas: usize,
@@ -64,7 +67,8 @@ pub(super) struct PlannedChange {
 pub(super) enum Action {
     /// The replica on `to` takes the place of the replica on `from`.
     Replace { from: NodeId, to: NodeId, reason: MoveReason },
-    /// The copy to `receiver` ends after it has reached `bytes`, because that broker is full.
+    /// The copy to `receiver` ends, because that broker is full. The partition has at least
+    /// `bytes`.
     TakeBack { receiver: NodeId, bytes: u64 },
     /// The reassignment waits for no replica. An unclean election completes no reassignment, and
     /// its winner may never change its ISR.
@@ -98,7 +102,7 @@ impl RepairInput {
     /// Whether the partition's size is unknown, but its leader may be about to report it.
     pub(super) fn is_size_awaited(&self, id: PartitionId, partition: &Partition) -> bool {
         self.disks.reported_size(id).is_none()
-            && partition.leader.is_some_and(|leader| self.disks.state(leader) != DiskState::Silent)
+            && partition.leader.is_some_and(|leader| self.disks.may_report_sizes(leader))
     }
 }
 
@@ -112,8 +116,13 @@ impl Plan for RepairPlan {
         let copies = input.copies.update(input);
         let rules = Rules::new(&input.image, context.plugins.placer());
         let mut receivers = Receivers::new(input, &copies, rules);
-        let mut plan =
-            RepairPlan { copies, sample_position: input.sample_position, ..RepairPlan::default() };
+        let freed = input.freed.update(input);
+        let mut plan = RepairPlan {
+            copies,
+            freed,
+            sample_position: input.sample_position,
+            ..RepairPlan::default()
+        };
 
         // These changes come first, because they add no load and may free a disk.
         let covered = plan.copies.reassignments.keys();
@@ -234,13 +243,16 @@ impl RepairPlan {
 
 /// Completes a covered reassignment, or takes its copy back. Both also happen during a pause.
 fn plan_ending(input: &RepairInput, copies: &Copies, id: PartitionId) -> Option<PlannedChange> {
-    // Without a leader, an unfinished copy may be all that is left. It also does not grow.
     let partition = input.image.topics().partition(id).filter(|state| state.leader.is_some())?;
 
     let take_back = |receiver: NodeId| {
-        let reported = input.disks.measurement(receiver)?.copies.get(&id)?;
-        let bytes = copies.get(id, receiver)?.largest_bytes();
-        (reported.is_paused && partition.is_unfinished_copy(receiver))
+        let disk = input.disks.measurement(receiver)?;
+
+        // A copy of unknown size would otherwise fill the same disk again and again.
+        let is_size_known = disk.has_sizes || input.disks.reported_size(id).is_some();
+        let copied = copies.get(id, receiver)?.largest_bytes();
+        let bytes = if is_size_known { copied } else { disk.space.total_bytes };
+        (disk.copies.get(&id)?.is_paused && can_take_back(&partition, receiver))
             .then_some(Action::TakeBack { receiver, bytes })
     };
     let action = match awaited_replicas(&partition) {
@@ -248,6 +260,15 @@ fn plan_ending(input: &RepairInput, copies: &Copies, id: PartitionId) -> Option<
         awaited => awaited.into_iter().find_map(take_back)?,
     };
     Some(PlannedChange { id, partition_epoch: partition.partition_epoch, action })
+}
+
+/// Whether a paused copy on `receiver` is taken back. Without a leader, that copy may be all that
+/// is left. Without a replica that takes its place again, the partition would lose a replica for
+/// good.
+pub(super) fn can_take_back(partition: &Partition, receiver: NodeId) -> bool {
+    partition.leader.is_some()
+        && !partition.removing.is_empty()
+        && partition.is_unfinished_copy(receiver)
 }
 
 /// The partitions with a leaving replica or a covered reassignment. Those with the fewest in-sync
@@ -301,7 +322,7 @@ fn plan_replacement(
 ) -> Result<Action, Wait> {
     let purpose = match partition.removing.as_slice() {
         [source] if input.is_relieved(*source) && !input.is_leaving(partition, *source) => {
-            Purpose::Relief
+            Purpose::Repair
         }
         _ if partition.isr.len() == 1 => Purpose::LastReplica,
         _ => Purpose::Repair,

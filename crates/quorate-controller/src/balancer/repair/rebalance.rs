@@ -18,8 +18,8 @@
 //!
 //! # Rules
 //!
-//! - **A partition moves only if all its replicas are in sync, and they number at least
-//!   `min.insync.replicas`.** Otherwise the move would stop its writes until the copy has ended.
+//! - **A partition moves only if its size is known, and all its replicas are in sync.** With fewer
+//!   replicas than `min.insync.replicas`, its brokers must also say that a move stops no writes.
 //! - **Steps 2 and 3 wait while the repair or step 1 has anything that it can move.** Those moves
 //!   change the counts, so many replicas would be copied twice.
 //! - **Their receivers have run for the repair's delay, and have a free slot now.** Nothing is
@@ -40,7 +40,8 @@ use quorate_placement::balancer::MoveReason;
 use quorate_types::{NodeId, Rng, TopicId, catch_panic};
 
 use super::disks::DiskState;
-use super::plan::{Action, MAX_CHANGES, PlannedChange, RepairInput, RepairPlan};
+use super::freed_space::FreedSpace;
+use super::plan::{Action, MAX_CHANGES, PlannedChange, RepairInput, RepairPlan, can_take_back};
 use super::receivers::{Demand, Purpose, Receivers, best_target};
 use super::sample::Sample;
 use crate::balancer::plan::{PlanContext, shorten};
@@ -160,7 +161,7 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
 
     /// Step 1. Returns whether a replica moves, or waits for its receiver.
     fn relieve_full_brokers(&mut self) -> bool {
-        let full = full_brokers(self.input);
+        let full = full_brokers(self.input, &self.plan.freed);
 
         // Each attempt asks the placer about all brokers, and a repair waits for this plan.
         let max_failures = (MAX_EVALUATIONS / (self.loads.len() * full.len()).max(1)).max(2);
@@ -172,6 +173,7 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
             replicas.truncate(fitting);
 
             let mut failures = 0;
+            let mut moved = Vec::new();
             while excess > 0
                 && failures < max_failures
                 && !self.is_plan_full()
@@ -180,6 +182,9 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
                 if self.try_partition(id, |this, topic, partition| {
                     this.relieve(topic, id, partition, from)
                 }) {
+                    if self.plan.changes.last().is_some_and(|change| change.id == id) {
+                        moved.push((bytes, id));
+                    }
                     excess = excess.saturating_sub(bytes);
                     is_relieving = true;
                     continue;
@@ -191,6 +196,7 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
                     self.rng.shuffle(&mut replicas);
                 }
             }
+            self.plan.freed.add(self.input, from, &moved);
         }
         is_relieving
     }
@@ -207,7 +213,7 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
             return false;
         }
 
-        let demand = Demand::new(self.input, id, Purpose::Relief);
+        let demand = Demand::new(self.input, id, Purpose::Repair);
         let Ok(to) = self.receivers.choose(topic, partition, from, demand) else {
             return false;
         };
@@ -441,9 +447,10 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
     /// The conditions that cost more, and so are checked only for a partition that should move.
     fn may_move(&self, topic: &dyn TopicDescriber, id: PartitionId, partition: &Partition) -> bool {
         let min_isr = topic.config(MIN_INSYNC_REPLICAS).and_then(|text| text.trim().parse().ok());
-        partition.replicas.len() >= min_isr.unwrap_or(1)
-            && !self.input.is_size_awaited(id, partition)
-            && !self.input.disks.may_overflow_again(id)
+        let disks = &self.input.disks;
+        disks.reported_size(id).is_some()
+            && (partition.replicas.len() >= min_isr.unwrap_or(1)
+                || disks.commits_while_moving(partition))
     }
 
     /// Returns whether the receiver can begin the copy now.
@@ -477,22 +484,31 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
 }
 
 /// The brokers of step 1, each with its used bytes and the bytes that it must still give up.
-fn full_brokers(input: &RepairInput) -> Vec<(NodeId, u64, u64)> {
+fn full_brokers(input: &RepairInput, freed: &FreedSpace) -> Vec<(NodeId, u64, u64)> {
     let leaving_bytes = input.disks.leaving_bytes();
     let single = input.image.brokers().filter(|broker| broker.directories.len() <= 1);
     let measured = single.filter(|broker| input.disks.state(broker.id) == DiskState::Measured);
 
     let excess_of = |id: NodeId| {
-        let disk = input.disks.measurement(id)?;
+        let disk = input.disks.measurement(id).filter(|disk| input.settings.is_full(disk.space))?;
         let space = disk.space;
 
-        // A paused copy is taken back, which frees its bytes, unless its partition has no leader.
-        let has_leader =
-            |id| input.image.topics().partition(id).is_some_and(|state| state.leader.is_some());
-        let paused = disk.copies.iter().filter(|(id, copy)| copy.is_paused && has_leader(**id));
-        let paused = paused.map(|(_, copy)| copy.bytes);
-        let freed = paused.chain(leaving_bytes.get(&id).copied());
-        let soon_free = freed.fold(space.available_bytes, u64::saturating_add);
+        // A paused copy frees its bytes if it is taken back, which may have happened already.
+        let is_taken_back = |copy| {
+            input
+                .image
+                .topics()
+                .partition(copy)
+                .is_some_and(|state| !state.has_replica(id) || can_take_back(&state, id))
+        };
+        let paused =
+            disk.copies.iter().filter(|(key, copy)| copy.is_paused && is_taken_back(**key));
+        let leaving =
+            leaving_bytes.get(&id).copied().unwrap_or(0).max(freed.pending_bytes(input, id));
+        let soon_free = paused
+            .map(|(_, copy)| copy.bytes)
+            .chain([leaving])
+            .fold(space.available_bytes, u64::saturating_add);
 
         let excess = input.settings.disk_reserve(space).saturating_sub(soon_free);
         (excess > 0).then_some((id, space.total_bytes - space.available_bytes, excess))

@@ -9,9 +9,10 @@
 //! 3. **A receiver must end with one and a half reserves free.** The half leaves room for writes,
 //!    so that the receiver is not full a moment later. For a partition with one replica in sync,
 //!    which may be refusing writes, one reserve is enough.
-//! 4. **Only brokers that report their disks receive replicas that need no repair.** A move for a
-//!    better layout must leave three reserves free, or a partition whose size swings would keep
-//!    moving between a broker that is being filled and one that is being relieved.
+//!    A move for a better layout must leave three reserves free, or a partition whose size swings
+//!    would keep moving between a broker that is being filled and one that is being relieved.
+//! 4. **What is not known counts as no room,** unless the reserve is 0. Only a broker that is
+//!    restarting, or about to report, is awaited as in rule 1.
 //! 5. **A broker that is catching up keeps room for its own replicas.** It may have a new disk, and
 //!    nothing pauses these replicas. After a mere restart it needs almost nothing, so it counts as
 //!    busy at first, and as lacking room only after the repair's delay.
@@ -44,8 +45,10 @@ struct Receiver<'a> {
     replica_count: usize,
     /// The parts of its slots that no copy takes.
     free_parts: usize,
+    /// `Measured` if the reserve is 0, because no measurement is needed then.
     disk_state: DiskState,
-    /// `None` if nothing guards the broker's disks.
+    is_out_of_space: bool,
+    /// `None` if the reserve is 0, or the broker has no measurement.
     room: Option<Room>,
 }
 
@@ -73,9 +76,8 @@ pub(super) struct Demand {
 pub(super) enum Purpose {
     /// The repair of a partition that has one replica in sync.
     LastReplica,
+    /// Any other repair, or the relief of a full broker.
     Repair,
-    /// The relief of a full broker.
-    Relief,
     /// A better layout.
     Balance,
 }
@@ -111,14 +113,18 @@ impl Receiver<'_> {
         self.fits(demand, self.room.is_some_and(|room| room.is_lagging))
     }
 
+    /// Rule 4.
+    fn is_silent(&self) -> bool {
+        self.disk_state == DiskState::Silent && self.registration.is_active()
+    }
+
     fn fits(&self, demand: Demand, counts_catch_up: bool) -> bool {
-        let (half_reserves, needs_report) = match demand.purpose {
-            Purpose::LastReplica => (2, false),
-            Purpose::Repair => (3, false),
-            Purpose::Relief => (3, true),
-            Purpose::Balance => (6, true),
+        let half_reserves = match demand.purpose {
+            Purpose::LastReplica => 2,
+            Purpose::Repair => 3,
+            Purpose::Balance => 6,
         };
-        if needs_report && self.disk_state == DiskState::Silent {
+        if self.is_silent() || self.is_out_of_space {
             return false;
         }
 
@@ -147,10 +153,11 @@ impl<'a> Receivers<'a> {
         let unmeasured = disks.unmeasured_bytes();
         let catch_up = disks.catch_up_bytes();
 
+        let has_guard = settings.disk_reserve_percent > 0;
         let receiver = |registration: &'a BrokerRegistration| {
             let id = registration.id;
             let used_parts = copies.used_parts.get(&id).copied().unwrap_or(0);
-            let guarded = disks.measurement(id).filter(|_| settings.disk_reserve_percent > 0);
+            let guarded = disks.measurement(id).filter(|_| has_guard);
             let room = guarded.map(|disk| Room {
                 free: disk.space.available_bytes.saturating_sub(*unmeasured.get(&id).unwrap_or(&0)),
                 reserve: settings.disk_reserve(disk.space),
@@ -165,7 +172,8 @@ impl<'a> Receivers<'a> {
                 replica_count: image.topics().broker_counts(id).replicas,
                 free_parts: (settings.max_receiver_copies * PARTS_PER_SLOT)
                     .saturating_sub(used_parts),
-                disk_state: disks.state(id),
+                disk_state: if has_guard { disks.state(id) } else { DiskState::Measured },
+                is_out_of_space: image.is_out_of_space(id),
                 room,
             };
             (id, receiver)
@@ -217,6 +225,7 @@ impl<'a> Receivers<'a> {
 
         let mut refusal = String::new();
         let mut lacks_room = false;
+        let mut silent = None;
         let candidates = self.brokers.iter().filter(|(id, _)| !partition.has_replica(**id));
         let ranks = candidates.filter_map(|(&to, receiver)| {
             let violations = match has_rules {
@@ -225,6 +234,10 @@ impl<'a> Receivers<'a> {
             };
             if violations.count > max_violations {
                 refusal = violations.reason;
+                return None;
+            }
+            if receiver.is_silent() {
+                silent.get_or_insert(to);
                 return None;
             }
             if !receiver.has_room(demand) {
@@ -247,13 +260,19 @@ impl<'a> Receivers<'a> {
             })
         });
 
-        match ranks.min() {
-            Some(best) => Ok(best.id),
-            None if lacks_room => {
+        let best = ranks.min();
+        match (best, silent) {
+            (Some(best), _) => Ok(best.id),
+            (None, _) if lacks_room => {
                 let details = format!("the replica on broker {from} needs {} bytes", demand.bytes);
                 Err(Wait { reason: WaitReason::NoRoom, details })
             }
-            None => {
+            (None, Some(silent)) => {
+                let details =
+                    format!("broker {silent} could receive it, but reports no free space");
+                Err(Wait { reason: WaitReason::NoMeasurement, details })
+            }
+            (None, None) => {
                 let details = format!("the replica on broker {from} cannot move. {refusal}");
                 Err(Wait { reason: WaitReason::NoReceiver, details })
             }
@@ -262,7 +281,7 @@ impl<'a> Receivers<'a> {
 
     /// Whether any broker has the room to take so many bytes from a full broker.
     pub(super) fn can_relieve(&self, bytes: u64) -> bool {
-        let demand = Demand { bytes, slot_parts: 0, purpose: Purpose::Relief };
+        let demand = Demand { bytes, slot_parts: 0, purpose: Purpose::Repair };
         self.brokers.values().any(|receiver| receiver.has_room(demand))
     }
 

@@ -21,7 +21,7 @@ use quorate_runtime::{
 };
 use quorate_sasl::Nonces;
 use quorate_storage::MetadataLog;
-use quorate_storage::vfs::OsVfs;
+use quorate_storage::vfs::{OsVfs, release_ballast};
 use quorate_types::{BrokerEpoch, IncarnationId, ReplicaKey, Rng};
 use tokio::runtime::Handle;
 
@@ -205,6 +205,10 @@ impl BrokerSpec {
         };
         if let Some(controller) = &self.controller {
             self.metadata_log_dir.clone_from(&controller.metadata_log_dir);
+        }
+        for directory in &self.log_dirs {
+            // A directory that cannot be used is reported below.
+            let _ = release_ballast(&OsVfs, directory);
         }
         let mut checked = self.check_and_complete()?;
         let listeners = Listeners::new(&mut self.listeners, tokio)?;

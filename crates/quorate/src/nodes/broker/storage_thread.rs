@@ -12,7 +12,7 @@ use quorate_broker::replicas::{ReplicaStorage, StorageJob};
 use quorate_kafka_node::startup::take_previous_broker_epoch;
 use quorate_runtime::MessageSender;
 use quorate_storage::StorageError;
-use quorate_storage::vfs::{OsVfs, replace_file};
+use quorate_storage::vfs::{OsVfs, keep_ballast, replace_file};
 use tokio::runtime::Handle;
 
 use super::hosted_node::BrokerMessage;
@@ -59,7 +59,10 @@ impl StorageThread {
                 }
                 match command {
                     StorageCommand::Run(job) => {
-                        node.send(BrokerMessage::JobDone(job.run(&mut *storage)));
+                        let result = job.run_with_disk(&mut *storage, |directory, space| {
+                            keep_ballast(&OsVfs, directory, space)
+                        });
+                        node.send(BrokerMessage::JobDone(result));
                     }
                     StorageCommand::MarkClean { name, content } => {
                         result = result.and_then(|()| mark_clean(&directories, name, &content))

@@ -1,5 +1,5 @@
-//! Asks the leader about the voters, as `quorate health` does. A follower hears only from its
-//! leader, so its page would otherwise miss the death of another follower.
+//! Asks the leader about the voters and the repair, as `quorate health` does. A follower hears only
+//! from its leader, so its page would otherwise miss the death of another follower.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use quorate_node::io::Address;
 use quorate_node::metrics::QuorumMetrics;
 use quorate_protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
 use quorate_runtime::ClientSecurity;
-use quorate_types::NodeId;
+use quorate_types::{DiskSpace, NodeId};
 use tokio::runtime::Handle;
 
 /// The time limit for connecting and for the response together. The page is needed most when the
@@ -23,10 +23,12 @@ const TIMEOUT: Duration = Duration::from_millis(1500);
 /// What only the leader knows.
 #[derive(Debug, Default)]
 pub(super) struct LeaderView {
-    /// The problems of the quorum, and those of the leader itself.
+    /// The problems of the quorum, of the leader itself, and of its balancer.
     pub(super) problems: Vec<Problem>,
     /// The records that each voter lacks, if it has fetched from this leader.
     pub(super) lags: BTreeMap<NodeId, u64>,
+    pub(super) balancer_notes: Vec<String>,
+    pub(super) disks: BTreeMap<NodeId, DiskSpace>,
 }
 
 impl LeaderView {
@@ -51,8 +53,19 @@ impl LeaderView {
             .own_problems
             .iter()
             .chain(&report.quorum_problems)
-            .chain(&report.certificate_problems);
-        Some(LeaderView { problems: problems.map(Problem::from).collect(), lags: lags.collect() })
+            .chain(&report.certificate_problems)
+            .chain(&report.balancer_problems);
+        let disks = report.disks.iter().filter_map(|disk| {
+            let available_bytes = disk.free_bytes.try_into().ok()?;
+            let total_bytes = disk.total_bytes.try_into().ok()?;
+            Some((NodeId(disk.broker_id), DiskSpace { available_bytes, total_bytes }))
+        });
+        Some(LeaderView {
+            problems: problems.map(Problem::from).collect(),
+            lags: lags.collect(),
+            disks: disks.collect(),
+            balancer_notes: report.balancer_notes,
+        })
     }
 }
 
@@ -73,15 +86,22 @@ impl LeaderClient {
         &self,
         node: NodeId,
         quorum: &QuorumMetrics,
+        shows_names: bool,
     ) -> Option<DescribeQuorumResponse> {
         let leader = quorum.leader.filter(|leader| *leader != node)?;
         let address = quorum.voters.iter().find(|voter| voter.id == leader)?.address.as_ref()?;
 
-        let request = async { tokio::time::timeout(TIMEOUT, self.describe_quorum(address)).await };
+        let request = async {
+            tokio::time::timeout(TIMEOUT, self.describe_quorum(address, shows_names)).await
+        };
         Handle::current().block_on(request).ok()?
     }
 
-    async fn describe_quorum(&self, address: &Address) -> Option<DescribeQuorumResponse> {
+    async fn describe_quorum(
+        &self,
+        address: &Address,
+        shows_names: bool,
+    ) -> Option<DescribeQuorumResponse> {
         let kept = self.connection.lock().take();
         let connection = match kept
             .filter(|connection| connection.server() == address && connection.is_usable())
@@ -95,7 +115,13 @@ impl LeaderClient {
 
         let mut request = DescribeQuorumRequest::for_metadata_log();
         let certificate_warning_ms = CERTIFICATE_WARNING_PERIOD.as_millis() as i64;
-        HealthRequest { certificate_warning_ms, ..Default::default() }.add_to_request(&mut request);
+        let health = HealthRequest {
+            certificate_warning_ms,
+            describes_balancer: true,
+            shows_names,
+            ..Default::default()
+        };
+        health.add_to_request(&mut request);
 
         let response = connection.send(&request).await.ok()?;
         *self.connection.lock() = Some(connection);

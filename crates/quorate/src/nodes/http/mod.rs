@@ -170,7 +170,7 @@ impl NodeReport for ControllerReport {
         let page = &*self.page;
         let quorum = &self.metrics.node.quorum;
         let cluster_id = page.cluster_id.get()?;
-        let response = page.leader.ask(page.node, quorum);
+        let response = page.leader.ask(page.node, quorum, page.shows_names);
         let leader_view =
             response.as_ref().and_then(|response| LeaderView::from_response(response, cluster_id));
         let is_view_denied = response

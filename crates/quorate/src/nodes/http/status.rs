@@ -11,7 +11,7 @@ use quorate_kafka_node::health::{
 use quorate_metadata::{BrokerRegistration, MetadataImage};
 use quorate_node::certificates::CertificateStatus;
 use quorate_node::metrics::{QuorumMetrics, Readiness, StorageMetrics, VoterMetrics};
-use quorate_types::{NodeId, WallTime};
+use quorate_types::{DiskSpace, NodeId, WallTime};
 use serde_json::{Value, json};
 
 use super::changes::LoggedChange;
@@ -70,10 +70,18 @@ impl Status<'_> {
                 "underReplicated": self.partitions_json(&self.partitions.under_replicated),
             },
             "shards": self.shards_json(),
-            "balancer": Value::from_iter(balancer_notes(self.image, self.balancer, self.shows_names)),
+            "balancer": self.balancer_notes(),
             "versions": version_notes(self.image, &voters),
             "changes": Value::from_iter(self.changes.iter().map(change)),
         })
+    }
+
+    /// A leader of an earlier version sends no notes.
+    fn balancer_notes(&self) -> Vec<String> {
+        match &self.leader_view {
+            Some(view) if !view.balancer_notes.is_empty() => view.balancer_notes.clone(),
+            _ => balancer_notes(self.image, self.balancer, self.shows_names),
+        }
     }
 
     /// A name, if the page may show it.
@@ -195,11 +203,14 @@ impl Status<'_> {
             labels.map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
         });
         let counts = self.image.topics().broker_counts(broker.id);
-        let disk = self.balancer.and_then(|status| status.disks.get(&broker.id));
+        let space = match &self.leader_view {
+            Some(view) => view.disks.get(&broker.id).copied(),
+            None => self.balancer.and_then(|status| Some(status.disks.get(&broker.id)?.space)),
+        };
         json!({
             "id": broker.id.0,
             "state": state,
-            "diskPercent": disk.map(|disk| disk.space.used_percent()),
+            "diskPercent": space.map(DiskSpace::used_percent),
             "address": address.and_then(|address| self.name(&address)),
             "isWorker": worker.is_some(),
             "labels": labels.and_then(|labels| self.name(&labels)),

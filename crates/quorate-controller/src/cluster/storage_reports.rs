@@ -1,0 +1,59 @@
+//! What the controller does if a broker reports that its storage hangs, or is out of space.
+//!
+//! 1. **A hung broker is fenced,** because it takes no roles. It stays so until its storage
+//!    returns.
+//! 2. **It is not fenced while another broker with replicas is down, even a dead one.** One bad
+//!    topic can hang all storages, whose older partitions still work.
+//! 3. **It is not fenced if it is the only ISR member of a partition,** which would go offline.
+//! 4. **A lack of space is stored in the metadata.** The leaders of the broker's replicas must know
+//!    of it, or their commits would wait for a follower that stores nothing.
+//!
+//! Elections avoid both kinds of broker, and no shutdown waits for a hung broker.
+
+use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::balancing::OUT_OF_SPACE_CONFIG;
+use quorate_protocol::extensions::{DiskReport, Extension};
+use quorate_protocol::messages::BrokerHeartbeatRequest;
+use quorate_types::{MonoTime, NodeId};
+
+use super::broker_settings::push_config;
+use crate::context::{ControllerContext, ManagerProposal};
+
+/// Records the report of a valid heartbeat, and applies rule 4.
+pub(super) fn handle_disk_report<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    request: &BrokerHeartbeatRequest,
+    received_at: MonoTime,
+) -> Result<(), EarlyReturn> {
+    let id = NodeId(request.broker_id);
+    let report = DiskReport::find_in(&request.unknown_tags);
+    let image = proposal.image().clone();
+    proposal.managers_mut().disks.on_heartbeat(&image, id, report.as_ref(), received_at);
+
+    let directories = report.iter().flat_map(|report| &report.out_of_space);
+    let directories = directories.take(DiskReport::MAX_DIRECTORIES).map(ToString::to_string);
+    let value = Vec::from_iter(directories).join(",");
+    push_config(proposal, id, OUT_OF_SPACE_CONFIG, Some(&*value).filter(|ids| !ids.is_empty()))
+}
+
+/// Rules 1 to 3.
+pub(super) fn must_fence_hung_broker<C: ControllerContext>(
+    proposal: &Proposal<'_, C>,
+    id: NodeId,
+    is_fenced: bool,
+) -> bool {
+    let (image, managers) = (proposal.image(), proposal.managers());
+    if !managers.disks.is_hung(id, proposal.now()) {
+        return false;
+    }
+
+    let is_down = |other: NodeId| match image.broker(other) {
+        Some(broker) if broker.worker.is_some() => false,
+        Some(broker) => broker.fenced || managers.isr_removals.is_leaving_isrs(other),
+        None => true,
+    };
+    let topics = image.topics();
+    is_fenced
+        || !(topics.replica_holders().any(|other| other != id && is_down(other))
+            || topics.leaders_on(id).any(|(_, partition)| partition.isr.len() == 1))
+}
