@@ -198,7 +198,15 @@ class ContainersSuite:
         # The disruption budget now allows this. Without the vote of the new volume, no leader could follow.
         servers[1].kill()
         address = engine.address(pods[0].host, CONTROLLER_PORT)
-        health = [str(self.context.quorate), "health", "--without", "1", "--bootstrap-controller", address, *as_controller]
+        health = [
+            str(self.context.quorate),
+            "health",
+            "--without",
+            "1",
+            "--bootstrap-controller",
+            address,
+            *as_controller,
+        ]
         wait_until(lambda: run(health)[0] == 0, 60, "majority without pod 1")
 
         # The voters do not change, so only the probe shows that the process runs and handles SIGTERM.

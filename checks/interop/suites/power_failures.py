@@ -88,7 +88,9 @@ class PowerFailuresSuite:
         self.start_brokers(BROKERS[0])
         self.wait_until_healthy()
 
-    @step("with mutual TLS, health names the unreadable brokers, and a certificate makes them readable", needs=["start"])
+    @step(
+        "with mutual TLS, health names the unreadable brokers, and a certificate makes them readable", needs=["start"]
+    )
     def mutual_tls(self):
         authority = Authority(self.context.directory("tls"), "ca")
         stores = {
@@ -213,7 +215,9 @@ class PowerFailuresSuite:
     def offline_count(self):
         """Also counts a controller that has not checked the partitions yet."""
         out = self.health()[1]
-        return out.count(" offline") + out.count("no leader") + (re.search(r"Leader: .* partitions: [1-9]", out) is None)
+        return (
+            out.count(" offline") + out.count("no leader") + (re.search(r"Leader: .* partitions: [1-9]", out) is None)
+        )
 
     def wait_for_health(self, text):
         wait_until(lambda: text in self.health()[1], WAIT_SECONDS, f"{text!r} in the output of health")

@@ -159,7 +159,10 @@ class UpgradesSuite:
         self.cluster = VersionedCluster(self.context)
         self.cluster.start_controllers()
 
-    @step("version 1 keeps a field that version 2 has written before level 2, and Porcupine would find its loss", needs=["start"])
+    @step(
+        "version 1 keeps a field that version 2 has written before level 2, and Porcupine would find its loss",
+        needs=["start"],
+    )
     def control(self):
         settings = SettingsClient(self.cluster)
         self.cluster.deploy("--release", "2", "--ignore-level")

@@ -10,8 +10,8 @@
 //! | `NAME.RANDOM~CHECKSUM` | the same for a deployment that has begun with that backup |
 //!
 //! A deployment that has begun empty with 0.2 or later is [closed](crate::open_access), and has
-//! `~closed` behind `RANDOM`. A restore inherits that mark, behind `restored`. Version 0.1 passes the
-//! mark on as a part of the id or of the checksum.
+//! `~closed` behind `RANDOM`. A restore inherits that mark, behind `restored`. Version 0.1 passes
+//! the mark on as a part of the id or of the checksum.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -51,7 +51,8 @@ pub fn describe_cluster(
         };
     }
 
-    // Routers, observers, workers and data nodes need the cluster's id, and can read the rest in the log.
+    // Routers, observers, workers and data nodes need the cluster's id, and can read the rest in
+    // the log.
     if !authorizer.allows_cluster(AclOperation::ALTER) && !authorizer.allows_router() {
         let ApiError { code, message } = cluster_authorization_error(AclOperation::ALTER);
         return describe_cluster_error_response(code, &message.unwrap_or_default());

@@ -410,7 +410,8 @@ impl CommandHandler for QuorumController {
             let is_trusted = !broker.endpoints.is_empty()
                 && authorizer.allows_cluster(AclOperation::CLUSTER_ACTION);
 
-            // Only our own lifecycle asks for its session, and such a broker may serve any protocol.
+            // Only our own lifecycle asks for its session, and such a broker may serve any
+            // protocol.
             let is_readable = self.log_reader.is_some()
                 && BrokerSession::find_in(&heartbeat.unknown_tags).is_none();
             let logs = &mut proposal.soft_state_mut().managers.reported_logs;
