@@ -6,11 +6,11 @@ use quorate::client::{Client, ConnectionConfig};
 use quorate::metadata::ConfigKind;
 use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
 use quorate::metadata::directory::{OsVfs, StoredMetadata};
-use quorate::protocol::messages::DescribeQuorumRequest;
+use quorate::protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
 use quorate::protocol::records::{ConfigRecord, VersionedRecord};
 use quorate::settings::voter_at;
 use quorate::storage::{FormatSpec, format};
-use quorate::types::{DirectoryId, NodeId, Uuid, WallTime};
+use quorate::types::{DirectoryId, ErrorCode, NodeId, Uuid, WallTime};
 use quorate::{ControllerSpec, RunningController};
 use quorate_test_support::{PortRange, TIMEOUT, bind_wildcard_on_loopback};
 use tokio::time::timeout;
@@ -33,9 +33,13 @@ impl Site {
         ControllerSpec::standalone(self.data.path().join("1"), &self.ports.address(0)).unwrap()
     }
 
+    fn addresses(&self) -> String {
+        [0, 1, 2].map(|index| self.ports.address(index)).join(",")
+    }
+
     fn member(&self, id: i32) -> ControllerSpec {
-        let addresses = [0, 1, 2].map(|index| self.ports.address(index)).join(",");
-        ControllerSpec::new(NodeId(id), self.data.path().join(id.to_string()), &addresses).unwrap()
+        let directory = self.data.path().join(id.to_string());
+        ControllerSpec::new(NodeId(id), directory, &self.addresses()).unwrap()
     }
 
     fn open(&self, spec: ControllerSpec) -> ControllerSpec {
@@ -67,6 +71,21 @@ impl Site {
             format(&OsVfs, &self.data.path().join(id.to_string()), &spec).unwrap();
         }
     }
+
+    /// Only the leader lists the voters, and any of the three controllers may win an election.
+    async fn voter_directories(&self) -> Vec<Uuid> {
+        let client =
+            Client::connect_lazily(&self.addresses(), ConnectionConfig::default()).unwrap();
+        let is_not_leader = |response: &DescribeQuorumResponse| {
+            response.topics[0].partitions[0].error_code == ErrorCode::NotLeaderOrFollower
+        };
+        let request = DescribeQuorumRequest::for_metadata_log();
+        let response = client.send_with_retries(&request, is_not_leader).await.unwrap();
+
+        let quorum = &response.topics[0].partitions[0];
+        assert_eq!(quorum.error_code, ErrorCode::None);
+        quorum.current_voters.iter().map(|voter| voter.replica_directory_id).collect()
+    }
 }
 
 async fn assert_stops(controller: RunningController) {
@@ -83,14 +102,6 @@ fn assert_names_both_ways(error: &str) {
 
 fn has_metadata(directory: &Path) -> bool {
     StoredMetadata::read(&OsVfs, directory).unwrap().image.features().has_metadata_version()
-}
-
-async fn voter_directories(controller: &RunningController) -> Vec<Uuid> {
-    let client =
-        Client::connect_lazily(&controller.address().to_string(), ConnectionConfig::default());
-    let response = client.unwrap().send(&DescribeQuorumRequest::for_metadata_log()).await.unwrap();
-    let voters = response.topics[0].partitions[0].current_voters.iter();
-    voters.map(|voter| voter.replica_directory_id).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -123,13 +134,13 @@ async fn a_cluster_that_began_on_loopback_is_refused_before_it_serves_anybody() 
 async fn an_open_controller_on_a_new_disk_stops_before_it_changes_the_voters() {
     let site = Site::new();
     let [first, second, third] = [1, 2, 3].map(|id| start_and_join(site.member(id)));
-    let (first, _second, third) = tokio::try_join!(first, second, third).unwrap();
-    let voters = voter_directories(&first).await;
+    let (_first, _second, third) = tokio::try_join!(first, second, third).unwrap();
+    let voters = site.voter_directories().await;
 
     third.shutdown().await.unwrap();
     std::fs::remove_dir_all(site.data.path().join("3")).unwrap();
     assert_stops(site.open(site.member(3)).start().await.unwrap()).await;
-    assert_eq!(voter_directories(&first).await, voters);
+    assert_eq!(site.voter_directories().await, voters);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -139,7 +150,7 @@ async fn an_older_cluster_replaces_a_disk_and_has_a_note() {
     let [first, second, third] =
         [1, 2, 3].map(|id| start_and_join(site.open(site.member(id).with_cluster_id(CLUSTER_ID))));
     let (first, _second, third) = tokio::try_join!(first, second, third).unwrap();
-    let voters = voter_directories(&first).await;
+    let voters = site.voter_directories().await;
 
     third.shutdown().await.unwrap();
     std::fs::remove_dir_all(site.data.path().join("3")).unwrap();
@@ -147,7 +158,7 @@ async fn an_older_cluster_replaces_a_disk_and_has_a_note() {
         start_and_join(site.open(site.member(3).with_cluster_id(CLUSTER_ID))).await.unwrap();
     let replaced = async {
         loop {
-            let now = voter_directories(&first).await;
+            let now = site.voter_directories().await;
             if now.len() == 3 && now != voters {
                 break;
             }
