@@ -29,6 +29,9 @@ use crate::settings_source::load_settings;
 const ELR_FEATURE: &str = "eligible.leader.replicas.version";
 const KRAFT_FEATURE: &str = "kraft.version";
 
+const UNSET_LOG_DIRS: &str = "log.dirs is not set, and the default, /tmp/kafka-logs, would lose \
+    the node's data; set log.dirs to a directory on a persistent disk";
+
 /// Format the log directories of a controller or a broker before its first start.
 ///
 /// Writes the same files as `kafka-storage format`: meta.properties and bootstrap.checkpoint in
@@ -92,7 +95,19 @@ impl Format {
         let is_dynamic = node.quorum.static_voters.is_none();
         let features = feature_levels(version, &parse_feature_levels(&self.feature)?, is_dynamic)?;
 
-        let unformatted = self.unformatted_directories(&node)?;
+        // A broker's replicas would be in /tmp also if its metadata is elsewhere.
+        let has_data_directory = settings.is_set("log.dirs") || settings.is_set("log.dir");
+        let has_controller_directory = !node.is_broker && settings.is_set("metadata.log.dir");
+        let uses_default_directory = !has_data_directory && !has_controller_directory;
+
+        let unformatted = match self.unformatted_directories(&node) {
+            // The whole machine shares the default directory, so another cluster, node or user may
+            // own it. That error alone would suggest deleting their data.
+            Err(error) if uses_default_directory && error.is::<StorageError>() => {
+                return Err(error.context(UNSET_LOG_DIRS));
+            }
+            result => result?,
+        };
         if unformatted.is_empty() {
             // A start script runs this command each time, and then nobody may be asked.
             scram::scram_records(&self.add_scram, version, |_| Ok("unused".to_owned()))?;
@@ -100,14 +115,8 @@ impl Format {
             return Ok(true);
         }
 
-        // A broker's replicas would be in /tmp also if its metadata is elsewhere.
-        let has_data_directory = settings.is_set("log.dirs") || settings.is_set("log.dir");
-        let has_controller_directory = !node.is_broker && settings.is_set("metadata.log.dir");
-        if !has_data_directory && !has_controller_directory {
-            bail!(
-                "log.dirs is not set, and the default, /tmp/kafka-logs, would lose the node's \
-                 data; set log.dirs to a directory on a persistent disk"
-            );
+        if uses_default_directory {
+            bail!(UNSET_LOG_DIRS);
         }
 
         // Other directories may replace a disk in an older cluster, which may stay open.
