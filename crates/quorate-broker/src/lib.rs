@@ -113,6 +113,8 @@ pub use outbound_requests::RequestNumber;
 pub mod __private {
     pub use crate::broker::worker::FIRST_WORKER_HEARTBEAT_INTERVAL;
     pub use crate::cache::api_versions::{api_versions_response, unsupported_version_response};
+    #[cfg(feature = "store")]
+    pub use crate::replicas::store::exports as store;
     pub use crate::shards::call::{ShardCall, ShardCallResult};
     pub use crate::shards::config::WorkerConfig;
     pub use crate::shards::lease::LeaseClock;

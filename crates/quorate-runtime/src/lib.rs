@@ -28,6 +28,7 @@
 //!   if it had crashed.
 //! - [`message_channel`] delivers messages from other threads and tasks to a running node.
 //! - [`FramedStream`] is a connection that is served by one of your tasks instead of by a node.
+//! - [`PeerStream`] is a connection between two nodes of a store.
 //! - `http` serves probes and metrics on a separate thread. It needs the feature `http`.
 //! - `tls` configures the encryption of listeners and connections. It needs the feature `tls`.
 //!
@@ -126,6 +127,7 @@ mod loop_times;
 mod memory_limit;
 mod messages;
 mod node_handle;
+mod peer_stream;
 mod request_memory;
 mod rng;
 mod slow_rounds;
@@ -151,5 +153,6 @@ pub use messages::{MessageReceiver, MessageSender, message_channel};
 pub use node_handle::{
     ListenerSocket, MetricsReader, NodeError, NodeHandle, OnEvent, RuntimeConfig, Sockets,
 };
+pub use peer_stream::{FrameReader, FrameWriter, PeerStream};
 pub use rng::{os_random_bytes, os_seeded_rng};
 pub use start_error::{DirectoryError, StartError};

@@ -68,6 +68,24 @@ impl ClientTls {
         match *self {}
     }
 
+    /// Whether the connections present a certificate.
+    pub fn has_key(&self) -> bool {
+        match *self {}
+    }
+
+    /// The configuration of a listener for mutual TLS with the same certificates.
+    pub fn peer_listener(&self) -> io::Result<ServerTls> {
+        match *self {}
+    }
+
+    pub(crate) async fn connect_to_peer(
+        &self,
+        _host: &str,
+        _stream: TcpStream,
+    ) -> io::Result<(Box<dyn EncryptedStream>, Option<String>)> {
+        match *self {}
+    }
+
     pub(crate) async fn connect(
         &self,
         _host: &str,

@@ -207,6 +207,15 @@ pub enum DirectoryError {
         /// Their id.
         id: DirectoryId,
     },
+    /// The directory of a store has a file that no store has written.
+    #[error(
+        "{file:?} is not a file of a store, and may hold the data of another program; give the \
+         store an empty directory, or move the file away"
+    )]
+    UnknownFile {
+        /// The file.
+        file: PathBuf,
+    },
     /// The directory belongs to another state machine.
     #[error("{directory} belongs to {found}, not to the service {expected}; use another directory")]
     OtherService {

@@ -22,6 +22,7 @@
 //! | run controllers in your process | [`ControllerSpec`] |
 //! | run a controller on your own transport and storage | [`controller::RaftController`], [`raft::StoredRaft`] |
 //! | add your own request types and replicated tables to the controllers | [`controller::manager`], [`ManagerClient`] |
+//! | keep a replicated, durable log for each partition | the module `store` |
 //! | run a Kafka broker with your own replicated storage | [`BrokerSpec`] |
 //! | follow the metadata of a running cluster | [`ObserverSpec`] |
 //! | assign each shard to one worker | [`shards`] |
@@ -128,6 +129,7 @@
 //! | `properties` | Kafka's properties files: the module `settings`, and `from_properties` of the specs |
 //! | `key-stores` | `tls` and `properties`, and the JKS, PKCS #12 and PEM stores that properties files name |
 //! | `http` | probes, metrics and a status page: `ControllerSpec::with_http_server` |
+//! | `store` | the module `store`: replicated logs for your own system |
 //! | `serde` | serialization of ids, such as a `TopicId`, and of the messages of Raft and of replicas |
 //! | `test-util` | helpers for your tests, such as `ManagerHarness` |
 //! | `conformance` | test suites for your implementations of the traits |
@@ -158,6 +160,8 @@ pub mod routing;
 pub mod settings;
 pub mod shards;
 mod stock_logs;
+#[cfg(feature = "store")]
+pub mod store;
 
 #[cfg(feature = "tls")]
 pub use certificates::CertificateError;

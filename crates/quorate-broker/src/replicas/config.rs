@@ -23,6 +23,9 @@ pub struct ReplicaStorageConfig {
     pub min_insync_replicas: usize,
     /// `inter.broker.listener.name`; `None` for the broker's first listener.
     pub inter_broker_listener: Option<String>,
+    /// Whether the storage is that of `quorate::store`. The broker then rebuilds failed replicas,
+    /// and only a topic can lower the minimum ISR to 1.
+    pub(super) hosts_store: bool,
 }
 
 impl ReplicaStorageConfig {
@@ -34,6 +37,7 @@ impl ReplicaStorageConfig {
             max_replica_lag_time: Duration::from_secs(30),
             min_insync_replicas: 1,
             inter_broker_listener: None,
+            hosts_store: false,
         }
     }
 
@@ -42,11 +46,14 @@ impl ReplicaStorageConfig {
         let configs = image.configs();
         let topic = image.topics().by_id(topic);
         let broker = || ConfigResource::new(ConfigKind::BROKER, broker.to_string());
-        topic
-            .and_then(|topic| configs.topic_config(topic.name(), MIN_INSYNC_REPLICAS))
+        let of_topic =
+            topic.and_then(|topic| configs.topic_config(topic.name(), MIN_INSYNC_REPLICAS));
+        let least = if self.hosts_store && of_topic.is_none() { 2 } else { 0 };
+        of_topic
             .or_else(|| configs.get(&broker(), MIN_INSYNC_REPLICAS))
             .or_else(|| configs.cluster_config(MIN_INSYNC_REPLICAS))
             .and_then(|value| value.trim().parse().ok())
             .unwrap_or(self.min_insync_replicas)
+            .max(least)
     }
 }

@@ -29,6 +29,7 @@ use super::isr_shrink_log::IsrShrinkLog;
 use super::log_reporter::LogReporter;
 use super::notifications::{Notification, Notifications};
 use super::pending_changes::PendingChanges;
+use super::rebuilds::{RebuildStep, Rebuilds};
 use super::removals::RemovalContext;
 use super::replica_directory::ReplicaDirectories;
 use super::storage_jobs::{CountedJob, Job, Measured, Removal};
@@ -144,6 +145,7 @@ pub struct LocalReplicas {
     pub(crate) disk_reporter: DiskReporter,
     pending: PendingChanges,
     removals: RemovalContext,
+    rebuilds: Rebuilds,
     running_job: Option<RunningJob>,
     hang_detector: HangDetector,
     /// Whether the last job was an Assign, so that a measurement may go before the next one.
@@ -185,6 +187,7 @@ impl LocalReplicas {
             disk_reporter: DiskReporter::default(),
             pending: PendingChanges::default(),
             removals: RemovalContext::default(),
+            rebuilds: Rebuilds::default(),
             running_job: None,
             hang_detector: HangDetector::default(),
             has_just_assigned: false,
@@ -359,9 +362,14 @@ impl LocalReplicas {
             return;
         }
 
+        let advice = if self.config.hosts_store {
+            "it is copied again when another replica leads"
+        } else {
+            "remove the cause and restart the broker; if the partition has no leader, copy its \
+             files first, because that start may remove damaged records"
+        };
         self.outputs.push_back(ReplicasOutput::ReplicaOffline(format!(
-            "the replica of {name} in {} is offline: {reason}; remove the cause and restart the broker; if the \
-             partition has no leader, copy its files first, because that start may remove damaged records",
+            "the replica of {name} in {} is offline: {reason}; {advice}",
             self.directories.path(directory).display()
         )));
 
@@ -810,6 +818,7 @@ impl LocalReplicas {
             return self.remove_replica(id);
         };
         let named = partition.directory(self.broker);
+        let rebuild = self.rebuild_if_failed(id, &partition);
         if !self.has_replica(id) {
             let full = &self.disk_reporter.paused.full_directories;
             let directory = self.directories.choose(named, self.image.broker(self.broker), full);
@@ -854,6 +863,30 @@ impl LocalReplicas {
             self.closed.0.remove(&id);
         }
         self.report_directory(id, named);
+        if rebuild == RebuildStep::ReportIncomplete {
+            self.outputs.push_back(ReplicasOutput::ReportDirectory(id, DirectoryId::INCOMPLETE));
+        }
+    }
+
+    /// Removes a failed replica of a store once it may begin again with an empty log.
+    fn rebuild_if_failed(&mut self, id: PartitionId, partition: &Partition) -> RebuildStep {
+        let Some(replica) = self.replicas.get_mut(&id).filter(|replica| {
+            self.config.hosts_store && self.directories.has_failed_alone(id, replica.directory)
+        }) else {
+            return RebuildStep::Wait;
+        };
+
+        let step = self.rebuilds.take_step(self.broker, id, partition);
+        if step == RebuildStep::Quarantine
+            && let Some(directory) = self.directories.get(replica.directory).cloned()
+        {
+            // The quarantine takes the place of the usual removal.
+            replica.is_in_storage = false;
+            self.remove_replica(id);
+            directory.on_replica_rebuilt(id);
+            self.pending.quarantine(id, directory);
+        }
+        step
     }
 
     /// Reports the replica's directory if the metadata has `named` another one. The controller

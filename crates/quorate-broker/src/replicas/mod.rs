@@ -70,8 +70,8 @@
 //!
 //! # Replication
 //! If your data is a log, implement [`ReplicaLog`], and keep each log in a [`PartitionReplica`].
-//! That type makes all decisions of a leader and of a follower, and you carry its messages. The
-//! library opens no connection for data, and stores no data.
+//! That type makes all decisions of a leader and of a follower, and you carry its messages. If you
+//! need no log and no protocol of your own, use `quorate::store`, which has both.
 //!
 //! To replicate in another way, use the [`SharedIsr`] in the leader's role directly: report appends
 //! and the progress of followers, and read the high watermark. [`PartitionIsr`] lists the rules.
@@ -94,6 +94,7 @@ mod notifications;
 mod partition_isr;
 mod partition_replica;
 mod pending_changes;
+mod rebuilds;
 mod removals;
 mod replica_directory;
 mod replica_fetch;
@@ -101,6 +102,8 @@ mod replica_log;
 mod replica_storage;
 mod shared_isr;
 mod storage_jobs;
+#[cfg(feature = "store")]
+pub(crate) mod store;
 #[cfg(test)]
 mod tests;
 mod write_budget;

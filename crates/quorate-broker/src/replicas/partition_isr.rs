@@ -47,6 +47,14 @@ use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 ///    at once and does not join. The metadata alone does not count, because an earlier controller
 ///    would never clear it.
 ///
+/// These rules apply only to a leader that [reports its syncs](Self::on_synced):
+///
+/// 9. The leader's log counts only as far as it is synced. With an ISR of two, a power failure and
+///    the loss of the follower's disk would otherwise lose a committed record.
+/// 10. A record of an earlier epoch is committed only together with a record of this epoch. An
+///     election that compares logs could otherwise prefer a log with a later epoch that lacks the
+///     record (Raft, section 5.4.2).
+///
 /// # Proposals
 /// | Proposal | Next | When |
 /// |---|---|---|
@@ -105,6 +113,8 @@ pub struct PartitionIsr {
     followers: Vec<Follower>,
     epoch_start: Offset,
     log_end: Offset,
+    /// `None` if the leader reports no syncs.
+    synced_end: Option<Offset>,
     high_watermark: Offset,
 }
 
@@ -180,6 +190,7 @@ impl PartitionIsr {
             followers: Vec::new(),
             epoch_start: Offset::ZERO,
             log_end: Offset::ZERO,
+            synced_end: None,
             high_watermark: Offset::ZERO,
         };
         isr.apply_metadata(partition, image, min_isr);
@@ -281,6 +292,17 @@ impl PartitionIsr {
     /// can read the new records.
     pub fn on_append(&mut self, log_end: Offset) {
         self.log_end = self.log_end.max(log_end);
+        self.advance_high_watermark();
+    }
+
+    /// Reports that the leader's log is durable before `end`. From the first call on, rules 9 and
+    /// 10 apply, so make that call before [`start`](Self::start).
+    ///
+    /// The leader may then send records to its followers before its own sync, so that the syncs
+    /// overlap. If a new leader has uncommitted records and no client writes, append an empty
+    /// record to commit them.
+    pub fn on_synced(&mut self, end: Offset) {
+        self.synced_end = self.synced_end.max(Some(end));
         self.advance_high_watermark();
     }
 
@@ -477,6 +499,23 @@ impl PartitionIsr {
         self.log_end
     }
 
+    /// The followers that the controller may elect without comparing logs (rule 2).
+    #[cfg(feature = "store")]
+    pub(super) fn electable_followers(&self) -> impl Iterator<Item = NodeId> {
+        self.followers.iter().map(|follower| follower.id).filter(|id| self.may_be_elected(*id))
+    }
+
+    /// Each follower, with the end of its log at its last fetch in this epoch.
+    #[cfg(feature = "store")]
+    pub(super) fn follower_ends(&self) -> impl Iterator<Item = (NodeId, Option<Offset>)> {
+        self.followers.iter().map(|follower| (follower.id, follower.log_end()))
+    }
+
+    fn may_be_elected(&self, follower: NodeId) -> bool {
+        self.isr.contains(&follower)
+            || self.proposal.as_ref().is_some_and(|proposal| proposal.isr.contains(&follower))
+    }
+
     pub(super) fn is_waiting_for_start(&self) -> bool {
         self.phase == Phase::WaitingForStart
     }
@@ -543,16 +582,20 @@ impl PartitionIsr {
             return;
         }
 
-        // Rules 1, 2 and 7.
-        let proposed = self.proposal.as_ref().map_or(&[][..], |proposal| &proposal.isr);
-        let mut end = self.log_end;
+        // Rules 1, 2, 7 and 9.
+        let mut end = self.log_end.min(self.synced_end.unwrap_or(self.log_end));
         for follower in &self.followers {
-            let may_be_elected = self.isr.contains(&follower.id) || proposed.contains(&follower.id);
+            let may_be_elected = self.may_be_elected(follower.id);
             let is_about_to_join =
                 follower.is_keeping_up && follower.is_eligible() && !follower.is_refusing;
             if may_be_elected || is_about_to_join {
                 end = end.min(follower.log_end().unwrap_or(Offset::ZERO));
             }
+        }
+
+        // Rule 10.
+        if self.synced_end.is_some() && end <= self.epoch_start {
+            return;
         }
         self.high_watermark = self.high_watermark.max(end);
         debug_assert!(self.high_watermark <= self.log_end, "the high watermark is beyond the log");

@@ -106,6 +106,8 @@ pub enum Unapplied {
 /// 10. A follower that is [out of space](ReplicaDirectory::is_out_of_space) keeps fetching without
 ///     storing, because only fetches tell it how far it may trim. It stores only what it lacks for
 ///     a new leader's ISR, without which that leader might serve no reads.
+/// 11. A follower whose log [syncs in the background](ReplicaLog::synced_end) fetches only when its
+///     whole log is synced, also after a restart or after leading. A fetch acknowledges everything.
 ///
 /// [`PartitionIsr`](super::PartitionIsr) has the rules for the ISR and the high watermark.
 #[derive(Debug)]
@@ -127,7 +129,7 @@ pub struct PartitionReplica<L> {
     install_count: u64,
     is_unfinished_copy: bool,
     /// The end of the log at the last sync of rule 9.
-    synced_end: LogPosition,
+    synced_copy: LogPosition,
     has_failed: bool,
     is_closed: bool,
     /// The error of the last fetch, so that a lasting error is logged only once.
@@ -156,7 +158,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             released_end: Offset::ZERO,
             install_count: 0,
             is_unfinished_copy: false,
-            synced_end: LogPosition::default(),
+            synced_copy: LogPosition::default(),
             has_failed: false,
             is_closed: false,
             fetch_error: None,
@@ -206,12 +208,33 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             description.get_or_init(|| LogDescription {
                 start: self.log.start().offset,
                 last_epochs: self.log.epoch_ends().take(LogReport::MAX_EPOCHS).collect(),
-                is_durable: self.log.syncs_appends(),
+                is_durable: self.log.syncs_appends() || self.log.synced_end().is_some(),
             });
         }
 
+        self.report_synced_end();
         if let ReplicaRole::Leader(isr) = &self.role {
             isr.start(self.log.end(), self.high_watermark);
+        }
+    }
+
+    /// Calls `complete`, which tells the log the result of a sync that has run without the replica.
+    /// A leader then commits up to the log's new [synced end](ReplicaLog::synced_end).
+    ///
+    /// # Errors
+    /// `KAFKA_STORAGE_ERROR` if `complete` or the log has failed.
+    pub fn complete_sync(
+        &mut self,
+        complete: impl FnOnce(&mut L) -> io::Result<()>,
+    ) -> Result<(), ErrorCode> {
+        self.call_log(complete)
+    }
+
+    fn report_synced_end(&self) {
+        if let ReplicaRole::Leader(isr) = &self.role
+            && let Some(end) = self.log.synced_end()
+        {
+            isr.on_synced(end);
         }
     }
 
@@ -283,18 +306,28 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     }
 
     /// The broker makes a failed replica idle, but only with its next job.
-    fn is_offline(&self) -> bool {
+    pub(super) fn is_offline(&self) -> bool {
         self.has_failed || self.directory.has_failed()
     }
 
     /// Calls the log, and contains its errors and panics.
-    fn call_log<T>(&mut self, call: impl FnOnce(&mut L) -> io::Result<T>) -> Result<T, ErrorCode> {
+    pub(super) fn call_log<T>(
+        &mut self,
+        call: impl FnOnce(&mut L) -> io::Result<T>,
+    ) -> Result<T, ErrorCode> {
         if self.is_offline() || self.is_closed {
             return Err(ErrorCode::KafkaStorageError);
         }
-        catch_panic(|| call(&mut self.log))
+        let synced_end = self.log.synced_end();
+        let result = catch_panic(|| call(&mut self.log))
             .unwrap_or_else(|panic| invalid_log(format!("has failed: {panic}")))
-            .map_err(|error| self.on_log_error(error))
+            .map_err(|error| self.on_log_error(error));
+
+        // Any call may sync, for example an append that begins a segment.
+        if !self.is_offline() && self.log.synced_end() != synced_end {
+            self.report_synced_end();
+        }
+        result
     }
 
     /// Like `call_log`, for a change in several steps, after which no error is temporary.
@@ -310,7 +343,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         })
     }
 
-    fn read_to_high_watermark(
+    pub(super) fn read_to_high_watermark(
         &mut self,
         from: Offset,
         max_bytes: usize,
@@ -495,6 +528,26 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         if !self.directory.admit(Append::Entries, entries) {
             return Err(ErrorCode::KafkaStorageError);
         }
+        self.append_admitted(isr, entries)
+    }
+
+    /// Appends the empty entry that commits the entries of earlier epochs. Readers need those
+    /// entries on a full disk too, so the entry counts as a part of the tail (rule 10).
+    #[cfg(feature = "store")]
+    pub(super) fn append_empty(&mut self) -> Result<(), ErrorCode> {
+        let isr = self.leader_isr(None)?;
+        isr.update(|isr| isr.check_append(true))?;
+
+        let offset = self.log.end();
+        let end = entry_end(offset, 1)?;
+        let entries = [LogEntry { offset, end, epoch: self.leader_epoch, data: Bytes::new() }];
+        if !self.directory.admit(Append::Tail, &entries) {
+            return Err(ErrorCode::KafkaStorageError);
+        }
+        self.append_admitted(&isr, &entries)
+    }
+
+    fn append_admitted(&mut self, isr: &SharedIsr, entries: &[LogEntry]) -> Result<(), ErrorCode> {
         self.call_log(|log| {
             log.checked_append(entries)?;
             log.check_bounds(isr.high_watermark())
@@ -630,7 +683,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         Ok(Some((isr, known)))
     }
 
-    fn read_fetch(
+    pub(super) fn read_fetch(
         &mut self,
         request: ReplicaFetchRequest,
         max_bytes: usize,
@@ -651,7 +704,8 @@ impl<L: ReplicaLog> PartitionReplica<L> {
 
 /// As a follower.
 impl<L: ReplicaLog> PartitionReplica<L> {
-    /// The leader and the next request to it, if this replica is a follower.
+    /// The leader and the next request to it, if this replica is a follower that waits for no
+    /// [sync](ReplicaLog::synced_end).
     pub fn fetch_request(&self) -> Option<(FollowedLeader, ReplicaFetchRequest)> {
         let ReplicaRole::Follower(leader) = &self.role else {
             return None;
@@ -660,7 +714,12 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             return None;
         }
 
+        // Rule 11.
         let offset = self.log.end();
+        if self.log.synced_end().is_some_and(|synced| synced < offset) {
+            return None;
+        }
+
         let request = ReplicaFetchRequest {
             partition: self.partition,
             follower: leader.follower,
@@ -844,7 +903,11 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         self.call_log(|log| log.checked_append(admitted))?;
         if self.log.end() >= high_watermark {
             self.install_count = 0;
-            self.sync_unfinished_copy()?;
+
+            // Rule 11 is stricter than rule 9.
+            if self.log.synced_end().is_none() {
+                self.sync_unfinished_copy()?;
+            }
         }
 
         // Rule 5.
@@ -865,7 +928,8 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         // If the leader has committed more than this log has, it has an ISR without this replica.
         let is_needed = self.log.end() >= high_watermark;
         let fits = |entry: &&LogEntry| {
-            let is_tail = is_needed && entry.epoch < self.leader_epoch;
+            let commits_tail = self.log.synced_end().is_some() && entry.data.is_empty();
+            let is_tail = is_needed && (entry.epoch < self.leader_epoch || commits_tail);
             let append = if is_tail { Append::Tail } else { Append::Entries };
             self.directory.admit(append, std::slice::from_ref(entry))
         };
@@ -879,13 +943,13 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         }
 
         // The next fetch would acknowledge the entries, so no error of this sync is temporary.
-        let synced_end = self.synced_end;
-        let mut end = synced_end;
+        let synced = self.synced_copy;
+        let mut end = synced;
         self.call_log_or_fail(|log| {
             end = LogPosition { offset: log.end(), last_epoch: log.epoch_before(log.end()) };
-            if end == synced_end { Ok(()) } else { log.sync() }
+            if end == synced { Ok(()) } else { log.sync() }
         })?;
-        self.synced_end = end;
+        self.synced_copy = end;
         Ok(())
     }
 
@@ -904,7 +968,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         tracing::info!("{}: truncating from offset {} to {end}", self.name, self.log.end());
 
         self.high_watermark = self.high_watermark.min(end);
-        self.synced_end = LogPosition::default();
+        self.synced_copy = LogPosition::default();
         self.call_log(|log| {
             log.truncate(end)?;
             if log.end() > end {

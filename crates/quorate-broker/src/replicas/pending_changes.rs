@@ -9,8 +9,8 @@ use std::path::PathBuf;
 
 use quorate_metadata::PartitionId;
 
-use super::RemovalReason;
 use super::storage_jobs::Removal;
+use super::{RemovalReason, ReplicaDirectory};
 
 /// The most opens and removals in one job.
 const MAX_SLOW_CHANGES: usize = 8;
@@ -45,6 +45,11 @@ impl PendingChanges {
             self.unknown.push((*id, directory.path().to_owned()));
         }
         self.removals.push_back(removal);
+    }
+
+    /// Queues the removal of a failed replica, whose records are kept.
+    pub(super) fn quarantine(&mut self, id: PartitionId, directory: ReplicaDirectory) {
+        self.removals.push_back((id, directory, RemovalReason::Unknown));
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard};
 use quorate_metadata::{BrokerRegistration, PartitionId};
@@ -25,8 +25,8 @@ struct Shared {
     path: PathBuf,
     was_closed_cleanly: bool,
     has_failed: AtomicBool,
-    /// Why the directory or one of its replicas has first failed.
-    first_failure: OnceLock<String>,
+    /// Why each replica has first failed. `None` stands for the directory.
+    failures: Mutex<BTreeMap<Option<PartitionId>, String>>,
     budget: Mutex<WriteBudget>,
     notifications: Notifications,
 }
@@ -43,7 +43,7 @@ impl ReplicaDirectory {
             path,
             was_closed_cleanly,
             has_failed: AtomicBool::new(false),
-            first_failure: OnceLock::new(),
+            failures: Mutex::default(),
             budget: Mutex::default(),
             notifications,
         }))
@@ -72,7 +72,7 @@ impl ReplicaDirectory {
     /// The broker logs the first `reason`, and the controller elects other leaders.
     pub fn fail(&self, reason: impl fmt::Display) {
         let reason = reason.to_string();
-        self.0.first_failure.get_or_init(|| reason.clone());
+        self.0.failures.lock().entry(None).or_insert_with(|| reason.clone());
         if !self.0.has_failed.swap(true, Ordering::SeqCst) {
             let directory = self.id();
             self.0.notifications.push(Notification::DirectoryFailed { directory, reason });
@@ -97,7 +97,7 @@ impl ReplicaDirectory {
     pub fn fail_replica(&self, partition: PartitionId, reason: impl fmt::Display) {
         let directory = self.id();
         let reason = reason.to_string();
-        self.0.first_failure.get_or_init(|| format!("{partition}: {reason}"));
+        self.0.failures.lock().entry(Some(partition)).or_insert_with(|| reason.clone());
         self.0.notifications.push(Notification::ReplicaFailed { partition, directory, reason });
     }
 
@@ -136,9 +136,14 @@ impl ReplicaDirectory {
         self.0.notifications.push(Notification::ReplicaClosed { partition, directory, closed });
     }
 
-    /// Whether neither the directory nor one of its replicas has ever failed.
+    pub(super) fn on_replica_rebuilt(&self, partition: PartitionId) {
+        self.0.failures.lock().remove(&Some(partition));
+    }
+
+    /// Whether neither the directory nor one of its replicas has failed. A replica that
+    /// `quorate::store` has rebuilt does not count.
     pub fn is_intact(&self) -> bool {
-        self.0.first_failure.get().is_none()
+        self.0.failures.lock().is_empty()
     }
 }
 
@@ -148,7 +153,7 @@ impl fmt::Debug for ReplicaDirectory {
             .field("id", &self.id())
             .field("path", &self.path())
             .field("has_failed", &self.has_failed())
-            .field("first_failure", &self.0.first_failure.get())
+            .field("failures", &*self.0.failures.lock())
             .finish()
     }
 }
@@ -196,6 +201,11 @@ impl ReplicaDirectories {
     /// Whether neither the replica nor its directory has failed.
     pub(super) fn is_replica_online(&self, partition: PartitionId, id: DirectoryId) -> bool {
         self.is_online(id) && !self.failed_replicas.contains(&(partition, id))
+    }
+
+    /// Whether the replica has failed in a directory that still works.
+    pub(super) fn has_failed_alone(&self, partition: PartitionId, id: DirectoryId) -> bool {
+        self.is_online(id) && self.failed_replicas.contains(&(partition, id))
     }
 
     /// The directory that the metadata must name for a replica in `id`. For a failed replica the

@@ -162,6 +162,21 @@ pub trait ReplicaLog {
         false
     }
 
+    /// The end of the durable entries, for a log that syncs in the background. The default is
+    /// `None`: appended entries count at once, whether they are durable or not.
+    ///
+    /// With a value, the replica acknowledges only synced entries. A follower has no
+    /// [request](super::PartitionReplica::fetch_request) until its whole log is synced, and a
+    /// leader [commits only what it has synced](super::PartitionIsr::on_synced). Elections trust
+    /// such a log like one that [syncs its appends](Self::syncs_appends).
+    ///
+    /// Advance the value in [`sync`](Self::sync) and in
+    /// [`complete_sync`](super::PartitionReplica::complete_sync). After a crash of the process, the
+    /// entries that you find may not be synced yet.
+    fn synced_end(&self) -> Option<Offset> {
+        None
+    }
+
     /// The position before which all entries are removed. Store both of its fields: a log without
     /// entries has no other record of its end and its epoch.
     fn start(&self) -> LogPosition {

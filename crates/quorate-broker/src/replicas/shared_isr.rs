@@ -115,6 +115,11 @@ impl SharedIsr {
         self.update(|isr| isr.on_append(log_end));
     }
 
+    /// See [`PartitionIsr::on_synced`].
+    pub fn on_synced(&self, end: Offset) {
+        self.update(|isr| isr.on_synced(end));
+    }
+
     /// See [`PartitionIsr::on_follower_fetch`].
     ///
     /// # Errors

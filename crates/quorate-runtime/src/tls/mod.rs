@@ -18,6 +18,7 @@ mod connect;
 mod handshake_thread;
 mod handshakes;
 mod own_certificate;
+mod peers;
 mod pem;
 mod reloadable;
 mod subject;
@@ -245,6 +246,8 @@ struct OutboundTls {
     config: Arc<ClientConfig>,
     /// rustls does not reveal the verifier of a configuration.
     verifier: Arc<ServerVerifier>,
+    /// What [`peers`] needs, if there is a key.
+    stores: Option<Arc<(KeyStore, TrustStore, TlsOptions)>>,
 }
 
 impl fmt::Debug for ServerTls {
@@ -370,7 +373,11 @@ impl ClientTls {
         };
 
         config.resumption = Resumption::disabled();
-        let outbound = OutboundTls { config: Arc::new(config), verifier };
+        let stores = key.zip(trust).map(|(key, trust)| {
+            let key = KeyStore { chain: key.chain.clone(), key: key.key.clone_key() };
+            Arc::new((key, trust.clone(), options.clone()))
+        });
+        let outbound = OutboundTls { config: Arc::new(config), verifier, stores };
         Ok(ClientTls(ReloadableConfig::new(outbound, describe_stores(key, trust))))
     }
 

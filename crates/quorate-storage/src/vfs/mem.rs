@@ -94,6 +94,14 @@ impl MemVfs {
         });
     }
 
+    /// Like a crash with [`Crash::Torn`], but the unsynced pages of a file reach the disk in any
+    /// order. So a hole can precede data that has survived. Choose pages that are smaller than what
+    /// you write between two syncs.
+    pub fn crash_with_reordered_pages(&self, page_bytes: usize, rng: &mut Rng) {
+        self.disk().write_back_pages(page_bytes.max(1), rng);
+        self.crash(Crash::Torn(rng));
+    }
+
     /// Limits how many more bytes can be written, or removes the limit.
     pub fn set_space_left(&self, bytes: Option<u64>) {
         self.disk().faults.free_space = bytes;

@@ -55,6 +55,25 @@ impl FileContent {
         }
     }
 
+    /// Makes a random choice of the unsynced pages durable. The others keep their old content, or
+    /// read as zeros.
+    fn write_back_pages(&mut self, page_bytes: usize, rng: &mut Rng) {
+        let Some(from) = self.dirty_from.take() else {
+            return;
+        };
+        if rng.one_in(4) {
+            return;
+        }
+
+        self.durable_bytes.resize(from + rng.index(self.bytes.len() - from + 1), 0);
+        let pages = self.durable_bytes.chunks_mut(page_bytes).zip(self.bytes.chunks(page_bytes));
+        for (durable, current) in pages.skip(from / page_bytes) {
+            if !rng.one_in(3) {
+                durable.copy_from_slice(&current[..durable.len()]);
+            }
+        }
+    }
+
     /// Changes the content to that after a crash: the synced data, and a random part of the
     /// unsynced data if `torn`.
     fn crash(&mut self, torn: Option<&mut Rng>) {
@@ -341,6 +360,10 @@ impl SimulatedDisk {
         }
         self.content_mut(id)?.sync();
         Ok(())
+    }
+
+    pub(super) fn write_back_pages(&mut self, page_bytes: usize, rng: &mut Rng) {
+        self.files.values_mut().for_each(|content| content.write_back_pages(page_bytes, rng));
     }
 
     /// Changes the disk to its state after a crash. Open files become unusable.

@@ -4,6 +4,7 @@
 //! that node changes at a failover. [`Routes`] follows the metadata, and returns the current
 //! [`Route`].
 
+mod call;
 mod status;
 
 use std::fmt;
@@ -69,6 +70,12 @@ impl Route {
     /// [`WorkerHandle::shard`](crate::shards::WorkerHandle::shard).
     pub fn shard(&self) -> ShardRef {
         ShardRef { index: self.index, shard_count: self.partition_count, topic_id: self.topic_id }
+    }
+
+    /// The partition or shard. Unlike its name, the id of a topic differs when the topic is deleted
+    /// and created again.
+    pub fn partition(&self) -> PartitionId {
+        PartitionId::new(self.topic_id, self.index)
     }
 
     fn of(image: &MetadataImage, topic: Topic<'_>, index: i32, shard: &Partition) -> Option<Route> {
@@ -139,8 +146,8 @@ pub enum RouteError {
 /// [advertise an address](crate::BrokerSpec::with_address). Read "partition" for "shard" there, and
 /// "leader" for "owner".
 ///
-/// A route can be outdated at any time. The worker then refuses the request. Retry with a new
-/// route, which can name another shard:
+/// A route can be outdated at any time. The worker then refuses the request. [`call`](Self::call)
+/// retries for you. To retry yourself, get a new route, which can name another shard:
 ///
 /// ```no_run
 /// # use quorate::routing::{RouteError, Routes};

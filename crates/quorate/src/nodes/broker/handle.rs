@@ -263,6 +263,25 @@ impl BrokerHandle {
     }
 }
 
+/// What a store needs of its broker.
+#[cfg(feature = "store")]
+impl BrokerHandle {
+    pub(crate) fn cluster_id(&self) -> String {
+        self.0.router.load().metadata_cache().cluster_id().to_owned()
+    }
+
+    /// Logs a line that any stranger can cause.
+    pub(crate) fn log_connection(&self, text: String) {
+        let kind = crate::ConnectionErrorKind::InvalidRequest;
+        self.0.connection_log.log(quorate_node::log_rate_limit::EventKind::Connection(kind), text);
+    }
+
+    /// Stops the broker as in a crash.
+    pub(crate) fn abort(&self, reason: String) {
+        self.0.messages.send(BrokerMessage::Abort(reason));
+    }
+}
+
 /// The threads of a broker.
 pub(super) struct BrokerThreads {
     pub(super) node: NodeHandle<KafkaMetrics>,
@@ -270,6 +289,8 @@ pub(super) struct BrokerThreads {
     pub(super) storage: Option<StorageThread>,
     /// It has to outlive the nodes.
     pub(super) _sockets: SocketThread,
+    /// What a store runs beside the broker. It is dropped last.
+    pub(super) _attached: Vec<Box<dyn Send + Sync>>,
 }
 
 impl BrokerThreads {
@@ -343,6 +364,14 @@ impl RunningBroker {
 
     pub(crate) fn status(&self) -> watch::Receiver<BrokerStatus> {
         self.handle.0.status.subscribe()
+    }
+
+    /// Keeps `value` until the broker's threads have ended.
+    #[cfg(feature = "store")]
+    pub(crate) fn attach(&mut self, value: impl Send + Sync + 'static) {
+        if let Some(threads) = &mut self.threads {
+            threads._attached.push(Box::new(value));
+        }
     }
 
     /// A handle for other tasks.

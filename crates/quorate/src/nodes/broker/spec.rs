@@ -141,6 +141,8 @@ pub struct BrokerSpec {
     pub(crate) is_from_combined_file: bool,
     pub(super) is_from_addresses: bool,
     pub(crate) is_worker: bool,
+    #[cfg(feature = "store")]
+    pub(crate) hosts_store: bool,
     pub(crate) plugin_settings: PluginSettings,
 }
 
@@ -214,6 +216,8 @@ impl BrokerSpec {
             is_from_combined_file: false,
             is_from_addresses: false,
             is_worker: false,
+            #[cfg(feature = "store")]
+            hosts_store: false,
             plugin_settings: PluginSettings::default(),
         }
     }

@@ -235,6 +235,10 @@ impl BrokerSpec {
         storage_config.max_replica_lag_time = self.max_replica_lag_time;
         storage_config.min_insync_replicas = min_insync_replicas;
         storage_config.has_offline_directory = !offline.is_empty();
+        #[cfg(feature = "store")]
+        if self.hosts_store {
+            quorate_broker::__private::store::StoreStorage::configure(&mut storage_config);
+        }
         let mut rng = os_seeded_rng();
         let now = self.clock.now();
         let mut config = self.node_config(opened.local, previous_epoch, &mut rng);
@@ -296,7 +300,13 @@ impl BrokerSpec {
         let storage = parts.storage_thread;
         Ok(RunningBroker::new(
             shared,
-            BrokerThreads { node, controller, storage, _sockets: socket_thread },
+            BrokerThreads {
+                node,
+                controller,
+                storage,
+                _sockets: socket_thread,
+                _attached: Vec::new(),
+            },
         ))
     }
 

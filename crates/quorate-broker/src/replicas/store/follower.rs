@@ -1,0 +1,144 @@
+//! The fetches of a follower, for as long as its leader and its place in the ISR stay the same.
+//!
+//! A follower sends a request whenever its log ends elsewhere than in the last request. It repeats
+//! a request only on a new connection, after an error, and while it is outside the ISR.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_types::{Backoff, ErrorCode, LeaderEpoch, MonoTime};
+
+use super::history::LogHistory;
+use super::log::SegmentLog;
+use super::messages::{Body, Fetch, Peer, entry_bytes};
+use super::round::Round;
+use crate::replicas::{
+    FetchedData, FollowedLeader, NeededSnapshot, PartitionReplica, ReplicaFetchRequest,
+    ReplicaFetchResponse, ReplicaLog,
+};
+
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(10);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// A larger response is written in a job.
+const SMALL_RESPONSE_BYTES: usize = 256 << 10;
+
+#[derive(Debug)]
+pub(super) struct Follower {
+    pub leader: FollowedLeader,
+    pub epoch: LeaderEpoch,
+    responses: VecDeque<(ReplicaFetchResponse, Bytes)>,
+    sent: Option<ReplicaFetchRequest>,
+    retry_at: Option<MonoTime>,
+    backoff: Backoff,
+    /// The leader's commits wait for such a follower even before it is in the ISR.
+    has_caught_up: bool,
+}
+
+impl Follower {
+    pub(super) fn new(leader: FollowedLeader, epoch: LeaderEpoch) -> Follower {
+        Follower {
+            leader,
+            epoch,
+            responses: VecDeque::new(),
+            sent: None,
+            retry_at: None,
+            backoff: Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY),
+            has_caught_up: false,
+        }
+    }
+
+    pub(super) fn on_connected(&mut self) {
+        self.sent = None;
+        self.has_caught_up = false;
+    }
+
+    pub(super) fn on_response(&mut self, response: ReplicaFetchResponse, history: Bytes) {
+        if self.sent == Some(response.request) {
+            self.responses.push_back((response, history));
+        }
+    }
+
+    pub(super) fn advance(
+        &mut self,
+        replica: &mut PartitionReplica<SegmentLog>,
+        round: &mut Round,
+    ) {
+        while let Some((response, history)) = self.responses.pop_front() {
+            if needs_disk(replica.log(), &response) && !round.may_block() {
+                return self.responses.push_front((response, history));
+            }
+            self.apply_response(replica, response, history, round);
+        }
+
+        // There is no request until the log is synced (rule 2 of the store).
+        let Some((_, request)) = replica.fetch_request() else {
+            return;
+        };
+        if self.sent == Some(request) {
+            match self.retry_at {
+                Some(at) if at <= round.now => {}
+                Some(at) => return round.wake_at(at),
+                None => return,
+            }
+        }
+
+        self.sent = Some(request);
+        self.retry_at = None;
+        let needs_response = !self.leader.is_in_isr;
+        let fetch = Fetch { request, high_watermark: replica.high_watermark(), needs_response };
+        let is_copy = !self.leader.is_in_isr && !self.has_caught_up;
+        round.send(Peer::Leader(self.leader.id), Body::Fetch(fetch), is_copy);
+    }
+
+    fn apply_response(
+        &mut self,
+        replica: &mut PartitionReplica<SegmentLog>,
+        response: ReplicaFetchResponse,
+        history: Bytes,
+        round: &mut Round,
+    ) {
+        let is_empty = response.is_empty();
+        let is_small = entry_bytes(&response) < SMALL_RESPONSE_BYTES;
+        let leader_high_watermark = match response.result {
+            Ok(FetchedData::Entries { high_watermark, .. }) => Some(high_watermark),
+            _ => None,
+        };
+
+        let result = replica.handle_fetch_response(response).and_then(|needed| match needed {
+            Some(needed) => begin_at_start_of_leader(replica, needed, history),
+            None => Ok(()),
+        });
+        let has_committed = leader_high_watermark.is_some_and(|end| end <= replica.log().end());
+        self.has_caught_up = result.is_ok() && is_small && has_committed;
+
+        if result.is_ok() && !is_empty {
+            self.backoff.on_success();
+        } else if (result.is_err() || !self.leader.is_in_isr) && self.retry_at.is_none() {
+            self.retry_at = Some(round.now + self.backoff.next_delay());
+        }
+    }
+}
+
+fn needs_disk(log: &SegmentLog, response: &ReplicaFetchResponse) -> bool {
+    let is_small_append = matches!(response.result, Ok(FetchedData::Entries { .. }))
+        && entry_bytes(response) < SMALL_RESPONSE_BYTES
+        && !log.is_segment_full();
+    !response.is_empty() && !is_small_append
+}
+
+/// Skips the entries that the leader has trimmed, but learns their epochs and their writers.
+fn begin_at_start_of_leader(
+    replica: &mut PartitionReplica<SegmentLog>,
+    needed: NeededSnapshot,
+    history: Bytes,
+) -> Result<(), ErrorCode> {
+    let history = LogHistory::decode(history).ok();
+    let history = history.filter(|history| history.end() == needed.position());
+    let history = history.ok_or(ErrorCode::CorruptMessage)?;
+    replica.install_snapshot(needed, needed.position(), |log| {
+        log.set_next_history(history);
+        Ok(())
+    })
+}

@@ -1,0 +1,280 @@
+//! The writes and the fetches of one leader epoch.
+//!
+//! One batch is uncommitted at a time. The writes that arrive meanwhile form the next batch, and
+//! share one sync on each replica (group commit). They lose no time by that, because a follower
+//! fetches again only after its sync.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_types::{ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset};
+
+use super::log::SegmentLog;
+use super::messages::{Body, Fetch, Peer};
+use super::requests::{MAX_ENTRY_BYTES, StoreError, StoreResponse, Token, WriteId};
+use super::round::{Caller, POLL_INTERVAL, Round};
+use super::writers::encode_write;
+use crate::replicas::{
+    FetchedData, PartitionReplica, ReplicaFetchRequest, ReplicaFetchResponse, ReplicaLog, SharedIsr,
+};
+
+/// A batch is full once it has this size. Its last write can nearly double it.
+const BATCH_BYTES: usize = MAX_ENTRY_BYTES;
+const MAX_BATCH_WRITES: usize = 4096;
+
+/// The size of a response with old entries.
+const COPY_BYTES: usize = 1 << 20;
+
+/// How often a leader without requests looks whether it can commit its log.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug)]
+pub(super) struct PendingWrite {
+    pub caller: Caller,
+    pub id: WriteId,
+    pub data: Bytes,
+}
+
+#[derive(Debug)]
+pub(super) struct Leader {
+    pub isr: SharedIsr,
+    pub epoch: LeaderEpoch,
+    epoch_start: Offset,
+    queued: VecDeque<PendingWrite>,
+    /// The writes that are in the log, and wait for their commit.
+    appended: Vec<(Caller, Token)>,
+    fetches: BTreeMap<NodeId, Fetch>,
+    /// When the followers learn a new high watermark, unless the next batch tells them first.
+    announce_at: Option<MonoTime>,
+}
+
+impl Leader {
+    pub(super) fn new(isr: SharedIsr) -> Leader {
+        Leader {
+            epoch: isr.leader_epoch(),
+            epoch_start: isr.epoch_start(),
+            isr,
+            queued: VecDeque::new(),
+            appended: Vec::new(),
+            fetches: BTreeMap::new(),
+            announce_at: None,
+        }
+    }
+
+    pub(super) fn on_write(&mut self, log: &SegmentLog, write: PendingWrite, round: &mut Round) {
+        if self.needs_append(log, &write, round) {
+            self.queued.push_back(write);
+        }
+    }
+
+    pub(super) fn on_fetch(
+        &mut self,
+        replica: &mut PartitionReplica<SegmentLog>,
+        mut fetch: Fetch,
+        round: &mut Round,
+    ) {
+        let follower = fetch.request.follower;
+        match replica.begin_fetch(round.now, fetch.request).wait {
+            Ok(wait) => {
+                // The logs do not match.
+                fetch.needs_response |= wait.is_none();
+                self.fetches.insert(follower, fetch);
+            }
+            Err(error) => {
+                self.fetches.remove(&follower);
+                refuse_fetch(fetch.request, error, round);
+            }
+        }
+    }
+
+    pub(super) fn advance(
+        &mut self,
+        replica: &mut PartitionReplica<SegmentLog>,
+        round: &mut Round,
+    ) {
+        self.append_batch(replica, round);
+        self.commit_earlier_epochs(replica, round);
+        self.serve_fetches(replica, round);
+        self.acknowledge_commits(round);
+
+        while self.queued.front().is_some_and(|write| !round.keep_waiting(write.caller)) {
+            self.queued.pop_front();
+        }
+        if self.isr.high_watermark() < replica.log().end() {
+            round.wake_at(round.now + IDLE_POLL_INTERVAL);
+        }
+    }
+
+    /// Ends the epoch, and responds to everybody who waits.
+    pub(super) fn stop(mut self, round: &mut Round) {
+        self.acknowledge_commits(round);
+        for (caller, _) in self.appended {
+            round.fail(caller, StoreError::LeaderChanged);
+        }
+        for write in self.queued {
+            round.fail(write.caller, StoreError::NotLeader);
+        }
+        for fetch in self.fetches.into_values() {
+            refuse_fetch(fetch.request, ErrorCode::NotLeaderOrFollower, round);
+        }
+    }
+
+    /// Rules 5 and 6 of the store. Returns `false` if the write is refused or is a retry.
+    fn needs_append(&mut self, log: &SegmentLog, write: &PendingWrite, round: &mut Round) -> bool {
+        match log.history().writers.find(write.id, round.wall) {
+            Ok(None) => return true,
+            Ok(Some(offset)) => {
+                let epoch = log.epoch_at(offset).unwrap_or(self.epoch);
+                let token = Token { partition: round.partition, offset, epoch };
+                self.appended.push((write.caller, token));
+            }
+            Err(error) => round.fail(write.caller, error),
+        }
+        false
+    }
+
+    fn append_batch(&mut self, replica: &mut PartitionReplica<SegmentLog>, round: &mut Round) {
+        if self.queued.is_empty() {
+            return;
+        }
+        if let Err(error) = self.isr.check_append(true) {
+            let error = match error {
+                ErrorCode::KafkaStorageError => StoreError::OutOfSpace,
+                error => StoreError::of_leader(error),
+            };
+            return self.queued.drain(..).for_each(|write| round.fail(write.caller, error.clone()));
+        }
+
+        let has_batch = replica.log().end() > self.isr.high_watermark().max(self.epoch_start);
+        if has_batch || (replica.log().is_segment_full() && !round.may_block()) {
+            return;
+        }
+
+        let batch = self.take_batch(replica.log(), round);
+        let entries = batch.iter().map(|write| encode_write(write.id, round.wall, &write.data));
+        match replica.append_all(entries) {
+            Ok(entries) => {
+                let partition = round.partition;
+                let token = |offset| Token { partition, offset, epoch: self.epoch };
+                let waiters = batch.iter().zip(entries);
+                self.appended
+                    .extend(waiters.map(|(write, entry)| (write.caller, token(entry.offset))));
+            }
+            Err(error) => {
+                let error = match error {
+                    _ if replica.is_offline() => StoreError::Unavailable,
+                    // The disk lacks the room, or must first be measured again.
+                    ErrorCode::KafkaStorageError => StoreError::OutOfSpace,
+                    error => StoreError::of_leader(error),
+                };
+                batch.iter().for_each(|write| round.fail(write.caller, error.clone()));
+            }
+        }
+    }
+
+    fn take_batch(&mut self, log: &SegmentLog, round: &mut Round) -> Vec<PendingWrite> {
+        let max_writes = log.history().writers.room().min(MAX_BATCH_WRITES);
+        let mut batch = Vec::new();
+        let mut writers = BTreeSet::new();
+        let mut bytes = 0;
+
+        // A second write of a writer waits for the next batch, when the log knows the first one.
+        while bytes < BATCH_BYTES
+            && batch.len() < max_writes
+            && self.queued.front().is_some_and(|write| writers.insert(write.id.writer))
+            && let Some(write) = self.queued.pop_front()
+        {
+            if self.needs_append(log, &write, round) {
+                bytes += write.data.len();
+                batch.push(write);
+            }
+        }
+        batch
+    }
+
+    /// Rule 5 of the store. After a refusal, the next poll tries again.
+    fn commit_earlier_epochs(&self, replica: &mut PartitionReplica<SegmentLog>, round: &mut Round) {
+        let end = replica.log().end();
+        if end == self.epoch_start
+            && self.isr.high_watermark() < end
+            && self.isr.update(|isr| isr.check_append(true)).is_ok()
+            && (!replica.log().is_segment_full() || round.may_block())
+        {
+            let _ = replica.append_empty();
+        }
+    }
+
+    fn serve_fetches(&mut self, replica: &mut PartitionReplica<SegmentLog>, round: &mut Round) {
+        let high_watermark = self.isr.high_watermark();
+        let is_announcing = self.announce_at.is_some_and(|at| at <= round.now);
+
+        self.fetches.retain(|_, fetch| {
+            let has_news = fetch.request.offset < replica.log().end()
+                || (is_announcing && fetch.high_watermark < high_watermark);
+            if !has_news && !fetch.needs_response {
+                return true;
+            }
+
+            // This process has just appended the uncommitted entries, so the page cache has them.
+            let offset = fetch.request.offset;
+            let is_recent = offset >= high_watermark.max(self.epoch_start);
+            if !is_recent && offset != replica.log().end() && !round.may_block() {
+                return true;
+            }
+
+            let max_bytes = if is_recent { 2 * BATCH_BYTES } else { COPY_BYTES };
+            let keeps_waiting = respond(replica, fetch.request, max_bytes, !is_recent, round);
+            *fetch = Fetch { high_watermark, needs_response: false, ..*fetch };
+            keeps_waiting
+        });
+
+        let is_unannounced =
+            self.fetches.values().any(|fetch| fetch.high_watermark < high_watermark);
+        self.announce_at =
+            is_unannounced.then(|| self.announce_at.unwrap_or(round.now + POLL_INTERVAL));
+        if let Some(at) = self.announce_at {
+            round.wake_at(at);
+        }
+    }
+
+    fn acknowledge_commits(&mut self, round: &mut Round) {
+        let high_watermark = self.isr.high_watermark();
+        self.appended.retain(|&(caller, token)| {
+            if token.offset < high_watermark {
+                round.respond(caller, Ok(StoreResponse::Written(token)));
+                return false;
+            }
+            round.keep_waiting(caller)
+        });
+    }
+}
+
+/// Returns whether the response has only a high watermark, so that the fetch keeps waiting.
+fn respond(
+    replica: &mut PartitionReplica<SegmentLog>,
+    request: ReplicaFetchRequest,
+    max_bytes: usize,
+    is_copy: bool,
+    round: &mut Round,
+) -> bool {
+    let mut result = replica.read_fetch(request, max_bytes);
+    let mut history = Bytes::new();
+    if matches!(result, Ok(FetchedData::Diverged { .. } | FetchedData::Trimmed { .. })) {
+        match replica.call_log(|log| log.read_first_history()) {
+            Ok(first) => history = first.encode().into(),
+            Err(error) => result = Err(error),
+        }
+    }
+
+    let response = ReplicaFetchResponse { request, result };
+    let keeps_waiting = response.is_empty() && response.result.is_ok();
+    let to = Peer::Follower(request.follower);
+    round.send(to, Body::Fetched(response, history), is_copy && !keeps_waiting);
+    keeps_waiting
+}
+
+pub(super) fn refuse_fetch(request: ReplicaFetchRequest, error: ErrorCode, round: &mut Round) {
+    let response = ReplicaFetchResponse { request, result: Err(error) };
+    round.send(Peer::Follower(request.follower), Body::Fetched(response, Bytes::new()), false);
+}

@@ -1,0 +1,280 @@
+//! The protocol between the nodes of a store.
+//!
+//! A follower opens one connection to each of its leaders, and begins with a [`Hello`]. The leader
+//! responds with an empty frame, or with the reason for a refusal. Each further frame is an empty
+//! ping, or a [`PeerMessage`]: its kind, its partition, and the fields of that kind.
+//!
+//! No message names its sender. The connection does, so nobody can fetch in another node's name.
+
+use bytes::{Buf, BufMut, Bytes};
+use quorate_metadata::PartitionId;
+use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset};
+
+use super::codec::{GetField, Malformed, PutField};
+use crate::replicas::{
+    EpochEnd, FetchedData, LogEntry, LogPosition, ReplicaFetchRequest, ReplicaFetchResponse,
+};
+
+/// The size of the largest frame.
+pub const MAX_MESSAGE_BYTES: usize = 16 << 20;
+
+const MAGIC: &[u8] = b"quorate-store";
+const PROTOCOL_VERSION: u16 = 1;
+
+/// The memory of a queued message or entry, apart from its data.
+const OVERHEAD_BYTES: usize = 128;
+
+/// Why a connection between two nodes must be closed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ProtocolError {
+    /// The first frame is no [`Hello`].
+    #[error("this port serves only the other nodes of a store; clients use the node's own address")]
+    NotAStore,
+    /// The peer speaks another version.
+    #[error(
+        "the peer speaks version {0} of the store's protocol, and this node {PROTOCOL_VERSION}"
+    )]
+    Version(u16),
+    /// A frame cannot be decoded, or belongs to the other direction.
+    #[error("the peer has sent a malformed message")]
+    Malformed,
+    /// The node cannot keep up with its peers.
+    #[error("too many messages of peers wait for this node's disk")]
+    Overloaded,
+}
+
+impl From<Malformed> for ProtocolError {
+    fn from(_: Malformed) -> ProtocolError {
+        ProtocolError::Malformed
+    }
+}
+
+/// The other end of a connection. Two nodes that follow each other have two connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Peer {
+    /// This node has connected to that node, and fetches from it.
+    Leader(NodeId),
+    /// That node has connected to this node.
+    Follower(NodeId),
+}
+
+/// The first frame of a connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Hello {
+    /// The node that connects.
+    pub follower: NodeId,
+    /// The node that the follower means to reach.
+    pub leader: NodeId,
+    /// The follower's cluster.
+    pub cluster_id: Bytes,
+}
+
+impl Hello {
+    /// The frame.
+    pub fn encode(&self) -> Bytes {
+        let mut bytes = MAGIC.to_vec();
+        bytes.put_u16(PROTOCOL_VERSION);
+        bytes.put_i32(self.follower.0);
+        bytes.put_i32(self.leader.0);
+        bytes.put_sized(&self.cluster_id);
+        bytes.into()
+    }
+
+    /// Ignores further bytes, in which a later release can offer a newer version.
+    pub fn decode(frame: &[u8]) -> Result<Hello, ProtocolError> {
+        let mut bytes = frame.strip_prefix(MAGIC).ok_or(ProtocolError::NotAStore)?;
+        let version = bytes.try_get_u16().map_err(Malformed::from)?;
+        if version != PROTOCOL_VERSION {
+            return Err(ProtocolError::Version(version));
+        }
+
+        let follower = NodeId(bytes.try_get_i32().map_err(Malformed::from)?);
+        let leader = NodeId(bytes.try_get_i32().map_err(Malformed::from)?);
+        Ok(Hello { follower, leader, cluster_id: bytes.get_sized()? })
+    }
+}
+
+/// A message about one partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerMessage {
+    pub(super) partition: PartitionId,
+    pub(super) body: Body,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Body {
+    Fetch(Fetch),
+    /// A response with the [history](super::history) before the leader's start, if it names that
+    /// start. After a response without entries, the fetch keeps waiting.
+    Fetched(ReplicaFetchResponse, Bytes),
+    /// The leader asks whether the follower still follows it in this epoch.
+    Confirm(LeaderEpoch, u64),
+    Confirmed(LeaderEpoch, u64),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Fetch {
+    pub request: ReplicaFetchRequest,
+    /// The high watermark that the follower knows.
+    pub high_watermark: Offset,
+    /// Whether the leader must respond at once, even without news.
+    pub needs_response: bool,
+}
+
+impl Body {
+    pub(super) fn memory_bytes(&self) -> usize {
+        let data_bytes = match self {
+            Body::Fetched(response, history) => entry_bytes(response) + history.len(),
+            Body::Fetch(_) | Body::Confirm(..) | Body::Confirmed(..) => 0,
+        };
+        OVERHEAD_BYTES + data_bytes
+    }
+
+    pub(super) fn is_for_leader(&self) -> bool {
+        matches!(self, Body::Fetch(_) | Body::Confirmed(..))
+    }
+}
+
+/// About the memory of the entries in a response.
+pub(super) fn entry_bytes(response: &ReplicaFetchResponse) -> usize {
+    let Ok(FetchedData::Entries { entries, .. }) = &response.result else {
+        return 0;
+    };
+    entries.iter().map(|entry| OVERHEAD_BYTES / 2 + entry.data.len()).sum()
+}
+
+impl PeerMessage {
+    /// The frame.
+    pub fn encode(&self) -> Bytes {
+        let mut bytes = Vec::with_capacity(self.body.memory_bytes());
+        bytes.put_u8(match self.body {
+            Body::Fetch(_) => 1,
+            Body::Fetched(..) => 2,
+            Body::Confirm(..) => 3,
+            Body::Confirmed(..) => 4,
+        });
+        bytes.put_partition(self.partition);
+
+        match &self.body {
+            Body::Fetch(fetch) => {
+                put_request(&mut bytes, fetch.request);
+                bytes.put_i64(fetch.high_watermark.0);
+                bytes.put_u8(fetch.needs_response.into());
+            }
+            Body::Fetched(response, history) => {
+                put_request(&mut bytes, response.request);
+                put_result(&mut bytes, &response.result);
+                bytes.put_sized(history);
+            }
+            Body::Confirm(epoch, number) | Body::Confirmed(epoch, number) => {
+                bytes.put_i32(epoch.0);
+                bytes.put_u64(*number);
+            }
+        }
+        bytes.into()
+    }
+
+    /// Decodes a frame of the connection that `follower` has opened.
+    pub fn decode(mut frame: Bytes, follower: NodeId) -> Result<PeerMessage, ProtocolError> {
+        let message = get_message(&mut frame, follower)?;
+        if frame.is_empty() { Ok(message) } else { Err(ProtocolError::Malformed) }
+    }
+}
+
+fn put_request(bytes: &mut Vec<u8>, request: ReplicaFetchRequest) {
+    bytes.put_i64(request.follower_epoch.0);
+    bytes.put_i32(request.leader_epoch.0);
+    bytes.put_position(LogPosition { offset: request.offset, last_epoch: request.last_epoch });
+}
+
+fn put_result(bytes: &mut Vec<u8>, result: &Result<FetchedData, ErrorCode>) {
+    match result {
+        Err(error) => {
+            bytes.put_u8(0);
+            bytes.put_i16(error.code());
+        }
+        Ok(FetchedData::Entries { entries, high_watermark }) => {
+            bytes.put_u8(1);
+            bytes.put_i64(high_watermark.0);
+            bytes.put_count(entries.len());
+            for entry in entries {
+                bytes.put_i32(entry.epoch.0);
+                bytes.put_sized(&entry.data);
+            }
+        }
+        Ok(FetchedData::Diverged { epoch_end, snapshot }) => {
+            bytes.put_u8(2);
+            bytes.put_i32(epoch_end.epoch.0);
+            bytes.put_i64(epoch_end.end.0);
+            bytes.put_position(*snapshot);
+        }
+        Ok(FetchedData::Trimmed { snapshot }) => {
+            bytes.put_u8(3);
+            bytes.put_position(*snapshot);
+        }
+    }
+}
+
+fn get_message(bytes: &mut Bytes, follower: NodeId) -> Result<PeerMessage, Malformed> {
+    let kind = bytes.try_get_u8()?;
+    let partition = bytes.get_partition()?;
+    let body = match kind {
+        1 => Body::Fetch(Fetch {
+            request: get_request(bytes, partition, follower)?,
+            high_watermark: bytes.get_offset()?,
+            needs_response: bytes.try_get_u8()? != 0,
+        }),
+        2 => {
+            let request = get_request(bytes, partition, follower)?;
+            let result = get_result(bytes, request.offset)?;
+            Body::Fetched(ReplicaFetchResponse { request, result }, bytes.get_sized()?)
+        }
+        3 => Body::Confirm(bytes.get_epoch()?, bytes.try_get_u64()?),
+        4 => Body::Confirmed(bytes.get_epoch()?, bytes.try_get_u64()?),
+        _ => return Err(Malformed),
+    };
+    Ok(PeerMessage { partition, body })
+}
+
+fn get_request(
+    bytes: &mut Bytes,
+    partition: PartitionId,
+    follower: NodeId,
+) -> Result<ReplicaFetchRequest, Malformed> {
+    // Without a broker epoch, the leader could not tell the follower's processes apart.
+    let follower_epoch = BrokerEpoch(bytes.get_offset()?.0);
+    let leader_epoch = bytes.get_epoch()?;
+    let LogPosition { offset, last_epoch } = bytes.get_position()?;
+    Ok(ReplicaFetchRequest {
+        partition,
+        follower,
+        follower_epoch,
+        leader_epoch,
+        offset,
+        last_epoch,
+    })
+}
+
+fn get_result(
+    bytes: &mut Bytes,
+    mut end: Offset,
+) -> Result<Result<FetchedData, ErrorCode>, Malformed> {
+    Ok(match bytes.try_get_u8()? {
+        0 => Err(ErrorCode::from_code(bytes.try_get_i16()?)),
+        1 => Ok(FetchedData::Entries {
+            high_watermark: bytes.get_offset()?,
+            entries: bytes.get_list(|bytes| {
+                end += 1;
+                let epoch =
+                    Some(bytes.get_epoch()?).filter(|epoch| epoch.0 >= 0).ok_or(Malformed)?;
+                Ok(LogEntry { offset: end - 1, end, epoch, data: bytes.get_sized()? })
+            })?,
+        }),
+        2 => Ok(FetchedData::Diverged {
+            epoch_end: EpochEnd { epoch: bytes.get_epoch()?, end: bytes.get_offset()? },
+            snapshot: bytes.get_position()?,
+        }),
+        3 => Ok(FetchedData::Trimmed { snapshot: bytes.get_position()? }),
+        _ => return Err(Malformed),
+    })
+}

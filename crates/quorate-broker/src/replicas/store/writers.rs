@@ -1,0 +1,155 @@
+//! The last write of each recent writer, by which a leader recognizes a retry.
+//!
+//! The table depends only on the entries of the log, so all replicas have the same table at the
+//! same offset. Remembering every id for a while would take millions of ids for one partition.
+//!
+//! 1. A writer has one write in flight, so an earlier id than its last one is refused.
+//! 2. Writers are forgotten oldest first, and only after five idle minutes. Trimming forgets
+//!    nothing, or a client whose clock lags by a second would be refused.
+//! 3. An unknown writer's id may belong to a forgotten writer, unless it is newer than all
+//!    forgotten ids. Any other such id is refused.
+//! 4. An id from the future is refused, because once it is forgotten, rule 3 would refuse
+//!    everybody.
+//! 5. A full table refuses new writers.
+//!
+//! # The data of an entry
+//! The entry that commits earlier epochs has no bytes. A write has the byte 1, the writer (16
+//! bytes), the sequence, the id's time, the leader's time (8 bytes each), and the user's bytes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::{Buf, BufMut, Bytes};
+use quorate_types::{Offset, Uuid, WallTime};
+
+use super::codec::{GetField, Malformed, PutField};
+use super::requests::{StoreError, WriteId};
+
+const WRITE: u8 = 1;
+const WRITE_HEADER_BYTES: usize = 41;
+
+const MIN_IDLE_MS: i64 = 5 * 60_000;
+const MAX_CLOCK_LEAD_MS: i64 = 60_000;
+pub(super) const MAX_WRITERS: usize = 20_000;
+
+/// A smaller table forgets nobody, so most programs never depend on their clocks.
+pub(super) const MIN_WRITERS: usize = 100;
+
+/// The data of the entry for a write that a leader appends at `now`.
+pub fn encode_write(id: WriteId, now: WallTime, data: &[u8]) -> Bytes {
+    let mut bytes = Vec::with_capacity(WRITE_HEADER_BYTES + data.len());
+    bytes.put_u8(WRITE);
+    put_write(&mut bytes, id, now);
+    bytes.put_slice(data);
+    bytes.into()
+}
+
+/// The user's bytes in an entry, or `None` if the entry is not a write.
+pub(super) fn user_data(entry: &[u8]) -> Option<&[u8]> {
+    entry.get(WRITE_HEADER_BYTES..).filter(|_| entry[0] == WRITE)
+}
+
+fn put_write(bytes: &mut Vec<u8>, id: WriteId, appended_at: WallTime) {
+    bytes.put_slice(id.writer.as_bytes());
+    bytes.put_u64(id.sequence);
+    bytes.put_i64(id.time.0);
+    bytes.put_i64(appended_at.0);
+}
+
+fn get_write(bytes: &mut impl Buf, offset: Offset) -> Result<LastWrite, Malformed> {
+    let writer = bytes.get_uuid()?;
+    let id =
+        WriteId { writer, sequence: bytes.try_get_u64()?, time: WallTime(bytes.try_get_i64()?) };
+    Ok(LastWrite { id, appended_at: WallTime(bytes.try_get_i64()?), offset })
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct LastWrite {
+    id: WriteId,
+    appended_at: WallTime,
+    offset: Offset,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Writers {
+    last_writes: BTreeMap<Uuid, LastWrite>,
+    by_offset: BTreeSet<(Offset, Uuid)>,
+    /// The latest time in the id of a forgotten writer.
+    forgotten_until: Option<WallTime>,
+}
+
+impl Writers {
+    /// Returns the offset of the write with this id, or `None` if a leader may append it at `now`.
+    pub(super) fn find(&self, id: WriteId, now: WallTime) -> Result<Option<Offset>, StoreError> {
+        match self.last_writes.get(&id.writer) {
+            Some(last) if id.sequence == last.id.sequence => return Ok(Some(last.offset)),
+            Some(last) if id.sequence < last.id.sequence => return Err(StoreError::IdSuperseded),
+            Some(_) => {}
+            None if Some(id.time) <= self.forgotten_until => return Err(StoreError::IdTooOld),
+            None if self.last_writes.len() >= MAX_WRITERS && self.oldest_idle(now).is_none() => {
+                return Err(StoreError::Overloaded);
+            }
+            None => {}
+        }
+
+        if id.time.0 > now.0.saturating_add(MAX_CLOCK_LEAD_MS) {
+            return Err(StoreError::IdInFuture);
+        }
+        Ok(None)
+    }
+
+    /// How many writes may be appended together, so that the table stays within its limit.
+    pub(super) fn room(&self) -> usize {
+        MAX_WRITERS.saturating_sub(self.last_writes.len()).max(MIN_WRITERS)
+    }
+
+    pub(super) fn apply(&mut self, offset: Offset, entry: &[u8]) {
+        let Some(Ok(write)) = entry.strip_prefix(&[WRITE]).map(|mut id| get_write(&mut id, offset))
+        else {
+            return;
+        };
+        self.insert(write);
+
+        while self.last_writes.len() > MIN_WRITERS
+            && let Some(oldest) = self.oldest_idle(write.appended_at)
+        {
+            self.last_writes.remove(&oldest.id.writer);
+            self.by_offset.pop_first();
+            self.forgotten_until = self.forgotten_until.max(Some(oldest.id.time));
+        }
+    }
+
+    fn insert(&mut self, mut write: LastWrite) {
+        let writer = write.id.writer;
+        if let Some(previous) = self.last_writes.get(&writer) {
+            // Rule 3 must cover all ids of the writer, even if its clock has jumped back.
+            write.id.time = write.id.time.max(previous.id.time);
+            self.by_offset.remove(&(previous.offset, writer));
+        }
+        self.last_writes.insert(writer, write);
+        self.by_offset.insert((write.offset, writer));
+    }
+
+    fn oldest_idle(&self, now: WallTime) -> Option<LastWrite> {
+        let oldest = self.last_writes[&self.by_offset.first()?.1];
+        (now.0.saturating_sub(oldest.appended_at.0) >= MIN_IDLE_MS).then_some(oldest)
+    }
+
+    pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
+        bytes.put_i64(self.forgotten_until.map_or(i64::MIN, |time| time.0));
+        bytes.put_count(self.last_writes.len());
+        for write in self.last_writes.values() {
+            bytes.put_i64(write.offset.0);
+            put_write(bytes, write.id, write.appended_at);
+        }
+    }
+
+    pub(super) fn decode(bytes: &mut Bytes) -> Result<Writers, Malformed> {
+        let forgotten_until = Some(bytes.try_get_i64()?).filter(|ms| *ms != i64::MIN).map(WallTime);
+        let mut writers = Writers { forgotten_until, ..Writers::default() };
+        for _ in 0..bytes.try_get_u32()? {
+            let offset = bytes.get_offset()?;
+            writers.insert(get_write(bytes, offset)?);
+        }
+        Ok(writers)
+    }
+}

@@ -1,0 +1,58 @@
+//! The probes and the metrics of a store's node.
+
+use quorate_broker::__private::store::{HostedReplicas, ReplicaProgress};
+use quorate_kafka_node::metrics::{KafkaMetrics, prometheus_text};
+use quorate_node::metrics::MetricKind::Gauge;
+use quorate_node::metrics::{NodeMetrics, PrometheusText};
+use quorate_runtime::http::{HttpServer, NodeReport, serve_node};
+
+use crate::RunningBroker;
+
+type ReplicaMetric = (&'static str, &'static str, fn(&ReplicaProgress) -> f64);
+
+#[rustfmt::skip]
+const REPLICA_METRICS: [ReplicaMetric; 5] = [
+    ("quorate_store_replica_leader", "1 if the replica leads.", |replica| replica.is_leader.into()),
+    ("quorate_store_replica_offline", "1 if the replica or its disk has failed.", |replica| replica.is_offline.into()),
+    ("quorate_store_replica_bytes", "Size of the replica's log.", |replica| replica.bytes as f64),
+    ("quorate_store_replica_end_offset", "End of the replica's log.", |replica| replica.end.0 as f64),
+    ("quorate_store_replica_high_watermark", "End of the entries that the replica knows to be committed.", |replica| replica.high_watermark.0 as f64),
+];
+
+pub(super) fn serve(server: &HttpServer, broker: &RunningBroker, replicas: HostedReplicas) {
+    let into_report = move |metrics| StoreReport { metrics, replicas: replicas.clone() };
+    serve_node(server, broker.metrics().clone(), into_report);
+}
+
+struct StoreReport {
+    metrics: KafkaMetrics,
+    replicas: HostedReplicas,
+}
+
+impl NodeReport for StoreReport {
+    fn node_metrics(&self) -> &NodeMetrics {
+        &self.metrics.node
+    }
+
+    /// The listener has no authentication, so the labels have the ids of topics, not their names.
+    fn prometheus_text(&self) -> String {
+        let replicas = self.replicas.progress();
+        let mut text = PrometheusText::default();
+        for (name, help, value) in REPLICA_METRICS {
+            text.begin_metric(name, Gauge, help);
+            for replica in &replicas {
+                text.write_sample("", &[("partition", &replica.partition)], value(replica));
+            }
+        }
+
+        let help = "Entries of this leader that the follower has not acknowledged.";
+        text.begin_metric("quorate_store_replica_lag", Gauge, help);
+        for replica in &replicas {
+            for (follower, lag) in &replica.follower_lags {
+                let labels = [("partition", &replica.partition as _), ("follower", follower as _)];
+                text.write_sample("", &labels, *lag as f64);
+            }
+        }
+        prometheus_text(&self.metrics) + &String::from(text)
+    }
+}

@@ -1,0 +1,154 @@
+//! A replicated, durable log for each partition. This module needs the feature `store`.
+//!
+//! A [`Store`] hosts the replicas that the controllers assign to its node. It syncs their entries,
+//! replicates them to the other nodes, detects retries, and confirms its leadership before a read.
+//! You decide what the entries mean, and serve your own clients, which find the leader with
+//! [`Routes::call`](crate::routing::Routes::call). The guide is `docs/replicated-store.md`.
+//!
+//! ```
+//! use quorate::routing::Routes;
+//! use quorate::store::{Freshness, Store, StoreConfig, WriteIds};
+//! use quorate::types::Offset;
+//! use quorate::{BrokerSpec, ControllerSpec, NodeId};
+//! # use quorate::protocol::messages::{CreateTopicsRequest, create_topics::CreatableTopic};
+//!
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let directory = tempfile::tempdir()?;
+//! # let data = directory.path();
+//! # let controller = ControllerSpec::standalone(data.join("1"), "127.0.0.1:0")?.start().await?;
+//! # let controllers = controller.address().to_string();
+//! // Your clients connect to the first address, and the other nodes to the second.
+//! let spec = BrokerSpec::new(NodeId(11), data.join("11"), &controllers)?.with_address("me:7311");
+//! let (store, broker) = Store::start(spec, StoreConfig::new("127.0.0.1:0")?).await?;
+//! # let topic = CreatableTopic {
+//! #     name: "events".into(), num_partitions: 1, replication_factor: 1, ..Default::default()
+//! # };
+//! # let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
+//! # quorate::client::Client::connect(&controllers).await?.send_to_controller(&request).await?;
+//!
+//! // A retry has the same id, so it is not stored twice.
+//! let routes = Routes::follow(&controllers).await?;
+//! let id = WriteIds::new().next_id();
+//! let write = routes.call("events", 0, |route| store.write(route.partition(), id, "hello"));
+//! let token = write.await?;
+//!
+//! let entries = store.entries(token.partition, Freshness::Latest, Offset(0), 1 << 20).await?;
+//! assert_eq!(entries[0].data, "hello");
+//! broker.shutdown().await?;
+//! # Ok(()) }
+//! ```
+
+mod connections;
+mod event_loop;
+#[cfg(feature = "http")]
+mod metrics;
+mod start;
+mod write_ids;
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+#[doc(inline)]
+pub use quorate_broker::__private::store::{
+    Entry, Freshness, MAX_ENTRY_BYTES, ReplicaProgress, StoreError, Token, WriteId,
+};
+use quorate_broker::__private::store::{HostedReplicas, StoreRequest, StoreResponse};
+use quorate_metadata::PartitionId;
+use quorate_types::Offset;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+
+use self::event_loop::{Event, Waiter};
+pub use self::start::{PEERS_LABEL, StoreConfig};
+pub use self::write_ids::WriteIds;
+
+/// The memory of all requests that wait on a node. Each counts with its data and this overhead.
+const MAX_REQUEST_MEMORY: usize = 128 << 20;
+const REQUEST_OVERHEAD: usize = 1024;
+
+/// The replicas of one node. Clones share them, but do not keep the node running.
+///
+/// A request fails after ten seconds. You may drop its future earlier, but a write can then still
+/// take effect. At most 128 MiB of requests wait on a node, and further ones are refused.
+#[derive(Clone)]
+pub struct Store {
+    events: mpsc::UnboundedSender<Event>,
+    memory: Arc<Semaphore>,
+    replicas: HostedReplicas,
+}
+
+impl Store {
+    /// Appends `data` to a partition that this node leads. Returns when the leader and all in-sync
+    /// replicas have synced the entry. Concurrent writes share their syncs.
+    ///
+    /// If the partition has a write with this id, the call returns that write's token, and ignores
+    /// `data`. So retry with the same id and the same partition, on whichever node leads by then.
+    ///
+    /// # Errors
+    /// Each [`StoreError`] says whether to retry, and whether the write may have taken effect.
+    pub async fn write(
+        &self,
+        partition: PartitionId,
+        id: WriteId,
+        data: impl Into<Bytes>,
+    ) -> Result<Token, StoreError> {
+        let data = data.into();
+        if data.len() > MAX_ENTRY_BYTES {
+            return Err(StoreError::TooLarge { bytes: data.len() });
+        }
+        match self.call(partition, data.len(), StoreRequest::Write(id, data)).await? {
+            StoreResponse::Written(token) => Ok(token),
+            StoreResponse::Entries(_) => unreachable!("a write has no entries"),
+        }
+    }
+
+    /// Reads committed entries in order, beginning with the first whose offset is at least `from`.
+    ///
+    /// The result has about `max_bytes` of data at most, and never much more than 4 MiB, but at
+    /// least one entry. It is empty only if no entry follows that `freshness` demands. So continue
+    /// after the last entry's offset until the result is empty.
+    ///
+    /// # Errors
+    /// [`StoreError::Expired`] if the retention has removed `from`. The other errors of a read are
+    /// [retriable](StoreError::is_retriable), except for [`StoreError::UnknownToken`].
+    pub async fn entries(
+        &self,
+        partition: PartitionId,
+        freshness: Freshness,
+        from: Offset,
+        max_bytes: usize,
+    ) -> Result<Vec<Entry>, StoreError> {
+        match self.call(partition, 0, StoreRequest::Read { freshness, from, max_bytes }).await? {
+            StoreResponse::Entries(entries) => Ok(entries),
+            StoreResponse::Written(_) => unreachable!("a read writes nothing"),
+        }
+    }
+
+    /// The offsets, the size and the lag of each replica on this node. The call blocks while a
+    /// replica waits for the disk, so make it on a thread that may block.
+    pub fn progress(&self) -> Vec<ReplicaProgress> {
+        self.replicas.progress()
+    }
+
+    async fn call(
+        &self,
+        partition: PartitionId,
+        bytes: usize,
+        request: StoreRequest,
+    ) -> Result<StoreResponse, StoreError> {
+        let memory = self.memory.clone().try_acquire_many_owned((REQUEST_OVERHEAD + bytes) as u32);
+        let (caller, response) = oneshot::channel();
+        let waiter = Waiter { caller, _memory: memory.map_err(|_| StoreError::Overloaded)? };
+
+        // A node that has stopped drops the waiter.
+        let _ = self.events.send(Event::Request(partition, request, waiter));
+        response.await.unwrap_or(Err(StoreError::Unavailable))
+    }
+}
+
+impl fmt::Debug for Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Store").finish_non_exhaustive()
+    }
+}
