@@ -815,6 +815,7 @@ impl LocalReplicas {
         let partition = self.image.topics().partition(id);
         let Some(partition) = partition.filter(|partition| partition.has_replica(self.broker))
         else {
+            self.rebuilds.on_replica_removed(id);
             return self.remove_replica(id);
         };
         let named = partition.directory(self.broker);

@@ -26,6 +26,7 @@ pub(super) struct LogDescription {
     /// Newest first.
     pub last_epochs: Vec<EpochEnd>,
     pub is_durable: bool,
+    pub max_unsynced_entries: i32,
 }
 
 #[derive(Debug, Default)]
@@ -59,6 +60,7 @@ impl LogReporter {
             start: log.map_or(0, |log| log.start.0),
             epochs: log.map(|log| log.last_epochs.iter().map(to_wire).collect()),
             is_durable: log.is_some_and(|log| log.is_durable),
+            max_unsynced_entries: log.map_or(0, |log| log.max_unsynced_entries),
             ..Default::default()
         };
 

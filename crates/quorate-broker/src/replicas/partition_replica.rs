@@ -205,11 +205,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             self.high_watermark = self.high_watermark.max(closed.high_watermark);
         }
         if let Some(description) = &assigned.description {
-            description.get_or_init(|| LogDescription {
-                start: self.log.start().offset,
-                last_epochs: self.log.epoch_ends().take(LogReport::MAX_EPOCHS).collect(),
-                is_durable: self.log.syncs_appends() || self.log.synced_end().is_some(),
-            });
+            description.get_or_init(|| self.describe_log());
         }
 
         self.report_synced_end();
@@ -228,6 +224,15 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         complete: impl FnOnce(&mut L) -> io::Result<()>,
     ) -> Result<(), ErrorCode> {
         self.call_log(complete)
+    }
+
+    pub(super) fn describe_log(&self) -> LogDescription {
+        LogDescription {
+            start: self.log.start().offset,
+            last_epochs: self.log.epoch_ends().take(LogReport::MAX_EPOCHS).collect(),
+            is_durable: self.log.syncs_appends() || self.log.synced_end().is_some(),
+            max_unsynced_entries: 0,
+        }
     }
 
     fn report_synced_end(&self) {
@@ -308,6 +313,18 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     /// The broker makes a failed replica idle, but only with its next job.
     pub(super) fn is_offline(&self) -> bool {
         self.has_failed || self.directory.has_failed()
+    }
+
+    /// Whether the log itself has failed, and not its directory.
+    #[cfg(feature = "store")]
+    pub(super) fn is_damaged(&self) -> bool {
+        self.has_failed
+    }
+
+    /// The log, also if it has failed. The caller must not change its entries.
+    #[cfg(feature = "store")]
+    pub(super) fn log_mut(&mut self) -> &mut L {
+        &mut self.log
     }
 
     /// Calls the log, and contains its errors and panics.

@@ -1,17 +1,17 @@
 //! Decides when a failed replica of a store is replaced by a new copy, without a restart.
 //!
-//! | The metadata names | Step | Why |
-//! |---|---|---|
-//! | the real directory | wait | The broker has reported the replica as `LOST`, which moves its leadership. |
-//! | `LOST` | report `INCOMPLETE` | That removes the replica from the ELR. Otherwise it would stay there until the ISR reaches its minimum, which may need this very replica. |
-//! | a placeholder | quarantine the files, and begin an empty log | No election trusts the replica any more. |
-//!
-//! Each step needs another replica that leads. Without one, the damaged log may be the best copy.
+//! 1. The broker reports the replica as `LOST`, which removes it from the ISR.
+//! 2. Nothing more happens until another replica leads. The damaged log may be the best copy.
+//! 3. The broker reports the replica as `INCOMPLETE`. That removes it from the ELR, where it would
+//!    stay until the ISR reaches its minimum, which may need this very replica. The report also
+//!    begins a new leader epoch.
+//! 4. The files are quarantined when no election trusts the replica, and its last leader epoch has
+//!    ended. A late fetch of the old log could otherwise add the empty log to the ISR.
 
 use std::collections::BTreeMap;
 
 use quorate_metadata::{Partition, PartitionId};
-use quorate_types::{DirectoryId, NodeId};
+use quorate_types::{DirectoryId, LeaderEpoch, NodeId};
 
 /// How often one process rebuilds a replica. A cause that lasts would otherwise fill the disk with
 /// quarantined copies.
@@ -25,9 +25,15 @@ pub(super) enum RebuildStep {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Rebuilds {
-    counts: BTreeMap<PartitionId, u32>,
+struct Rebuild {
+    count: u32,
+    /// No fetch of the failed log has a later epoch.
+    failed_in: Option<LeaderEpoch>,
+    reported_in: Option<LeaderEpoch>,
 }
+
+#[derive(Debug, Default)]
+pub(super) struct Rebuilds(BTreeMap<PartitionId, Rebuild>);
 
 impl Rebuilds {
     /// The step that the caller must take now for the failed replica of `broker`.
@@ -37,19 +43,31 @@ impl Rebuilds {
         id: PartitionId,
         partition: &Partition,
     ) -> RebuildStep {
-        let count = self.counts.entry(id).or_default();
-        if *count == MAX_REBUILDS || partition.leader.is_none_or(|leader| leader == broker) {
+        let epoch = partition.leader_epoch;
+        let rebuild = self.0.entry(id).or_default();
+        let failed_in = *rebuild.failed_in.get_or_insert(epoch);
+        if rebuild.count == MAX_REBUILDS
+            || partition.leader.is_none()
+            || partition.is_in_isr(broker)
+        {
             return RebuildStep::Wait;
-        }
-        if partition.directory(broker) == Some(DirectoryId::LOST) {
-            return RebuildStep::ReportIncomplete;
         }
 
-        let is_trusted = partition.is_in_isr(broker) || partition.is_in_elr(broker);
-        if is_trusted || !partition.is_presumed_empty(broker) {
-            return RebuildStep::Wait;
+        if epoch > failed_in && !partition.is_in_elr(broker) {
+            *rebuild = Rebuild { count: rebuild.count + 1, ..Rebuild::default() };
+            return RebuildStep::Quarantine;
         }
-        *count += 1;
-        RebuildStep::Quarantine
+
+        // The controller replaces `INCOMPLETE` at once, and one of 0.1.0 begins no epoch. So a
+        // second report in the same epoch could repeat for ever.
+        let is_lost = partition.directory(broker) == Some(DirectoryId::LOST);
+        if is_lost && rebuild.reported_in.replace(epoch) != Some(epoch) {
+            return RebuildStep::ReportIncomplete;
+        }
+        RebuildStep::Wait
+    }
+
+    pub(super) fn on_replica_removed(&mut self, id: PartitionId) {
+        self.0.remove(&id);
     }
 }

@@ -10,7 +10,8 @@
 //!    complete a reassignment, and clears the ELR if the minimum size is 1. An uncleanly elected
 //!    leader also becomes the only member, and must recover before a reassignment can complete. If
 //!    there was no leader before, unavailable members leave the ISR.
-//! 4. If a replica is removed, the leader epoch increases, which fences that replica.
+//! 4. If a replica is removed or has lost its entries, the leader epoch increases, which fences the
+//!    earlier fetches of that replica.
 //! 5. ELR and ISR are written if they differ. Without ELR an ISR never becomes empty.
 //! 6. Before metadata.version 12 a smaller ISR increases the leader epoch.
 //! 7. With ELR on, a partition that loses its leader records that replica as the last known leader.
@@ -311,7 +312,9 @@ impl<'a> PartitionChangeBuilder<'a> {
     fn bump_epoch_if_replicas_removed(&self, record: &mut PartitionChangeRecord) {
         let removed =
             self.partition.replicas.iter().any(|node| !self.target_replicas.contains(node));
-        if removed && record.leader == LEADER_UNCHANGED {
+        let is_emptied = self.partition.leader.is_some()
+            && self.partition.directories.contains(&DirectoryId::INCOMPLETE);
+        if (removed || is_emptied) && record.leader == LEADER_UNCHANGED {
             record.leader = NodeId::to_wire(self.partition.leader);
         }
     }

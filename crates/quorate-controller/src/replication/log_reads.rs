@@ -339,6 +339,7 @@ impl BrokerReads {
                 received_at: now,
                 log: Some(log),
                 is_durable: false,
+                max_unsynced_entries: 0,
             };
             proposal.soft_state_mut().managers.reported_logs.insert(wanted.id, report);
             proposal.spend_budget(1);

@@ -72,6 +72,8 @@ pub(super) struct ReceivedReport {
     pub(super) log: Option<LogEpochs>,
     /// Whether the log loses no acknowledged entry in a crash.
     pub(super) is_durable: bool,
+    /// How many uncommitted entries a crash can have taken from the log of a durable leader.
+    pub(super) max_unsynced_entries: i32,
 }
 
 /// An unbroken series of failed reads from one process of a broker.
@@ -192,6 +194,7 @@ impl ReportedLogs {
                         .as_ref()
                         .map(|epochs| LogEpochs::from_wire(report.start, epochs)),
                     is_durable: report.is_durable,
+                    max_unsynced_entries: report.max_unsynced_entries,
                 },
             );
         }

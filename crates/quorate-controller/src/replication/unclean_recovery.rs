@@ -379,9 +379,12 @@ impl<'a> UncleanRecovery<'a> {
 
         // A follower with more entries shows that the leader has lost some, but not how many. A
         // replica that is down may have the rest. The report of an earlier process proves that too.
+        // Only a leader that sends before its own sync can lose an uncommitted tail.
+        let unsynced = self.report(leader).map_or(0, |report| report.max_unsynced_entries.max(0));
+        let sent_end = of_leader.end().0.saturating_add(unsynced.into());
         let reports = self.logs().partitions.get(&self.id).into_iter().flatten();
         let mut logs = reports.filter_map(|report| report.log.as_ref());
-        if logs.any(|log| log.extends(of_leader) && log.end() > of_leader.end()) {
+        if logs.any(|log| log.extends(of_leader) && log.end().0 > sent_end) {
             return false;
         }
 

@@ -51,6 +51,7 @@ struct Outage {
     running: BTreeMap<i32, Process>,
     /// Whether the reported logs sync their appends.
     is_durable: bool,
+    max_unsynced_entries: i32,
 }
 
 fn new_directory(broker: i32) -> Uuid {
@@ -75,7 +76,13 @@ impl Outage {
         // The next controller has seen no heartbeat, so each test decides which brokers report.
         cluster.node.fail_over();
         cluster.advance_time(10_000);
-        Outage { cluster, topic, running: BTreeMap::new(), is_durable: true }
+        Outage {
+            cluster,
+            topic,
+            running: BTreeMap::new(),
+            is_durable: true,
+            max_unsynced_entries: 0,
+        }
     }
 
     /// Broker 4 was to replace broker 2 of `[2, 1]` when the partition went offline. The topic
@@ -92,7 +99,13 @@ impl Outage {
         set_broker_config(&mut cluster, "", REPLACE_AFTER_CONFIG, repair);
         cluster.node.fail_over();
         cluster.advance_time(10_000);
-        Outage { cluster, topic, running: BTreeMap::new(), is_durable: true }
+        Outage {
+            cluster,
+            topic,
+            running: BTreeMap::new(),
+            is_durable: true,
+            max_unsynced_entries: 0,
+        }
     }
 
     fn start(&mut self, broker: i32, process: Process) {
@@ -196,6 +209,7 @@ impl Outage {
             start: if let Trimmed(start, _) = process { start } else { 0 },
             epochs,
             is_durable: self.is_durable,
+            max_unsynced_entries: self.max_unsynced_entries,
             ..Default::default()
         };
         let to_wire =
@@ -1293,4 +1307,30 @@ fn an_election_raises_no_alarm_only_if_it_contains_a_complete_log() {
     let mut outage = Outage::new();
     [1, 2, 3].into_iter().for_each(|broker| outage.start(broker, LONG));
     assert_eq!(outage.cluster.partition("t", 0).leader_recovery, LeaderRecovery::Recovering);
+}
+
+#[test]
+fn a_follower_may_be_ahead_of_an_intact_leader_by_what_that_has_sent_before_its_sync() {
+    for (max_unsynced_entries, leader) in [(4, None), (5, Some(2))] {
+        let mut outage = Outage::new();
+        outage.max_unsynced_entries = max_unsynced_entries;
+        outage.start(1, Reports(&[(0, 10)]));
+        outage.start(2, Reports(&[(0, 15)]));
+        outage.run(75);
+        assert_eq!(outage.leader(), leader);
+    }
+}
+
+#[test]
+fn a_follower_that_has_lost_its_entries_ends_the_leader_epoch() {
+    let mut outage = Outage::new();
+    [1, 2, 3].into_iter().for_each(|broker| outage.start(broker, SHORT));
+    let before = outage.cluster.partition("t", 0);
+    assert_eq!(before.leader, Some(NodeId(1)));
+
+    outage.assign(2, DirectoryId::LOST.0);
+    assert_eq!(outage.cluster.partition("t", 0).leader_epoch, before.leader_epoch);
+    outage.assign(2, DirectoryId::INCOMPLETE.0);
+    let after = outage.cluster.partition("t", 0);
+    assert_eq!((after.leader, after.leader_epoch.0), (before.leader, before.leader_epoch.0 + 1));
 }

@@ -40,6 +40,10 @@ pub struct LogReport {
     /// Whether the log makes each entry durable before the replica acknowledges it.
     #[field(tag = 0)]
     pub is_durable: bool,
+    /// How many entries this replica, as the leader, may have sent before its own sync. A crash can
+    /// leave a follower with so many more entries, none of which is committed.
+    #[field(tag = 1)]
+    pub max_unsynced_entries: i32,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

@@ -20,6 +20,7 @@ use quorate_types::{LeaderEpoch, NodeId, TopicId};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+pub use self::call::Retry;
 pub use self::status::RouterStatus;
 use crate::box_future::BoxFuture;
 use crate::nodes::observer_updates::CommittedMetadata;

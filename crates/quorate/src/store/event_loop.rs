@@ -15,7 +15,7 @@ use quorate_metadata::PartitionId;
 use quorate_types::{NodeId, catch_panic};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::connections::{Connection, Connections};
@@ -26,17 +26,31 @@ const MAX_JOB_THREADS: usize = 64;
 const MAX_EVENTS_PER_ROUND: usize = 1024;
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 
+const MAX_REQUEST_SECONDS: u64 = 11;
+const MAX_JOB_SECONDS: u64 = 30;
+
 /// How long a stop waits for the thread, whose disk may hang.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Waiter {
-    pub caller: oneshot::Sender<Result<StoreResponse, StoreError>>,
+    pub caller: Option<oneshot::Sender<Result<StoreResponse, StoreError>>>,
     pub _memory: OwnedSemaphorePermit,
+}
+
+impl Waiter {
+    fn respond(&mut self, result: Result<StoreResponse, StoreError>) {
+        // The caller may have given up.
+        if let Some(caller) = self.caller.take() {
+            let _ = caller.send(result);
+        }
+    }
 }
 
 pub(super) enum Event {
     Request(PartitionId, StoreRequest, Waiter),
-    JobDone(StoreJobResult),
+    JobDone(u64, StoreJobResult),
+    /// A second has passed.
+    Tick,
     /// The storage has changed a replica.
     Wake,
     Opened(Peer, Connection),
@@ -99,6 +113,12 @@ impl Drop for StoreThread {
     }
 }
 
+async fn send_ticks(events: &UnboundedSender<Event>) {
+    while events.send(Event::Tick).is_ok() {
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
 struct EventLoop {
     node: StoreNode,
     replicas: HostedReplicas,
@@ -106,8 +126,14 @@ struct EventLoop {
     open: BTreeMap<Peer, Connection>,
     /// The leaders to which a connection is open or being opened, each with its last error.
     leaders: BTreeMap<NodeId, String>,
-    waiters: BTreeMap<u64, Waiter>,
+    /// Each request and each job, with the second in which it began.
+    waiters: BTreeMap<u64, (u64, Waiter)>,
+    jobs: BTreeMap<u64, u64>,
     request_count: u64,
+    job_count: u64,
+    /// The number of ticks. Unlike a clock, it does not count a pause of the whole process.
+    second: u64,
+    is_disk_hung: bool,
 }
 
 impl EventLoop {
@@ -119,7 +145,11 @@ impl EventLoop {
             open: BTreeMap::new(),
             leaders: BTreeMap::new(),
             waiters: BTreeMap::new(),
+            jobs: BTreeMap::new(),
             request_count: 0,
+            job_count: 0,
+            second: 0,
+            is_disk_hung: false,
         }
     }
 
@@ -143,6 +173,7 @@ impl EventLoop {
                 () = connections.accept(socket) => Ok(()),
                 () = connections.broker.stopped() => Ok(()),
                 () = stop.cancelled() => Ok(()),
+                () = send_ticks(&connections.events) => Ok(()),
                 ended = tokio::spawn(self.run(inbox)) => Ok(ended?),
             }
         });
@@ -179,10 +210,14 @@ impl EventLoop {
         match event {
             Event::Request(partition, request, waiter) => {
                 self.request_count += 1;
-                self.waiters.insert(self.request_count, waiter);
+                self.waiters.insert(self.request_count, (self.second, waiter));
                 self.node.request(self.request_count, partition, request);
             }
-            Event::JobDone(result) => self.node.on_job_done(result),
+            Event::JobDone(number, result) => {
+                self.jobs.remove(&number);
+                self.node.on_job_done(result);
+            }
+            Event::Tick => self.detect_hung_disk(),
             Event::Wake => {}
 
             Event::Opened(peer, connection) => {
@@ -209,8 +244,35 @@ impl EventLoop {
         }
     }
 
+    /// A node whose syncs hang still sends heartbeats, and would keep its leaderships for ever.
+    fn detect_hung_disk(&mut self) {
+        self.second += 1;
+
+        // The core cannot end a request whose replica is in a job. The request keeps its memory.
+        let is_overdue =
+            |(began, _): &&mut (u64, Waiter)| self.second - began > MAX_REQUEST_SECONDS;
+        for (_, waiter) in self.waiters.values_mut().take_while(is_overdue) {
+            waiter.respond(Err(StoreError::TimedOut));
+        }
+
+        let oldest = self.jobs.values().next();
+        let is_hung = oldest.is_some_and(|began| self.second - began > MAX_JOB_SECONDS);
+        if std::mem::replace(&mut self.is_disk_hung, is_hung) != is_hung {
+            let broker = &self.connections.broker;
+            broker.set_want_fence(is_hung);
+            if is_hung {
+                tracing::error!(
+                    "broker {}: a disk has not responded for {MAX_JOB_SECONDS} s, so the node gives \
+                     up its partitions until it does; check the disks",
+                    broker.id()
+                );
+            }
+        }
+    }
+
     fn on_leader_gone(&mut self, leader: NodeId, error: &io::Error) {
         self.open.remove(&Peer::Leader(leader));
+        self.node.on_disconnected(leader);
         let last_error = self.leaders.remove(&leader);
         if self.replicas.followers_of(leader).is_empty() {
             return;
@@ -228,9 +290,8 @@ impl EventLoop {
     fn execute(&mut self, output: StoreOutput) {
         match output {
             StoreOutput::Respond { request, result } => {
-                // The caller may have given up.
-                if let Some(waiter) = self.waiters.remove(&request) {
-                    let _ = waiter.caller.send(result);
+                if let Some((_, mut waiter)) = self.waiters.remove(&request) {
+                    waiter.respond(result);
                 }
             }
             StoreOutput::Send { to, message, is_copy } => match (self.open.get(&to), to) {
@@ -246,9 +307,13 @@ impl EventLoop {
                 (None, _) => {}
             },
             StoreOutput::Run(job) => {
+                self.job_count += 1;
+                let number = self.job_count;
+                self.jobs.insert(number, self.second);
+
                 let connections = self.connections.clone();
                 tokio::task::spawn_blocking(move || match catch_panic(|| job.run()) {
-                    Ok(result) => drop(connections.events.send(Event::JobDone(result))),
+                    Ok(result) => drop(connections.events.send(Event::JobDone(number, result))),
                     Err(panic) => connections.broker.abort(format!("its store has {panic}")),
                 });
             }

@@ -6,7 +6,7 @@
 //! [`Routes::call`](crate::routing::Routes::call). The guide is `docs/replicated-store.md`.
 //!
 //! ```
-//! use quorate::routing::Routes;
+//! use quorate::routing::{Retry, Routes};
 //! use quorate::store::{Freshness, Store, StoreConfig, WriteIds};
 //! use quorate::types::Offset;
 //! use quorate::{BrokerSpec, ControllerSpec, NodeId};
@@ -27,11 +27,16 @@
 //! # let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
 //! # quorate::client::Client::connect(&controllers).await?.send_to_controller(&request).await?;
 //!
-//! // A retry has the same id, so it is not stored twice.
+//! // A client keeps these two. It would send its write to `route.address`.
 //! let routes = Routes::follow(&controllers).await?;
-//! let id = WriteIds::new().next_id();
-//! let write = routes.call("events", 0, |route| store.write(route.partition(), id, "hello"));
-//! let token = write.await?;
+//! let mut ids = WriteIds::new();
+//!
+//! // A retry has the same id, so it is not stored twice.
+//! let id = ids.next_id();
+//! let write = routes.call("events", 0, async |route| {
+//!     Retry::if_retriable(store.write(route.partition(), id, "hello").await)
+//! });
+//! let token = write.await??;
 //!
 //! let entries = store.entries(token.partition, Freshness::Latest, Offset(0), 1 << 20).await?;
 //! assert_eq!(entries[0].data, "hello");
@@ -139,7 +144,8 @@ impl Store {
     ) -> Result<StoreResponse, StoreError> {
         let memory = self.memory.clone().try_acquire_many_owned((REQUEST_OVERHEAD + bytes) as u32);
         let (caller, response) = oneshot::channel();
-        let waiter = Waiter { caller, _memory: memory.map_err(|_| StoreError::Overloaded)? };
+        let waiter =
+            Waiter { caller: Some(caller), _memory: memory.map_err(|_| StoreError::Overloaded)? };
 
         // A node that has stopped drops the waiter.
         let _ = self.events.send(Event::Request(partition, request, waiter));

@@ -72,8 +72,12 @@ impl Confirmations {
         let echo = |follower| self.echoes.get(follower).copied().unwrap_or(0);
         let confirmed = followers.iter().map(echo).min().unwrap_or(self.sent);
         while let Some(&(number, read)) = self.reads.front() {
-            if number <= confirmed && has_earlier_commits {
-                ready.push(PendingRead { freshness: Freshness::Any, ..read });
+            let is_confirmed = number <= confirmed && has_earlier_commits;
+            if is_confirmed && read.freshness == Freshness::Latest {
+                ready.push(read);
+            } else if is_confirmed {
+                // The token's write was not in the log when the read arrived.
+                round.fail(read.caller, StoreError::UnknownToken);
             } else if round.keep_waiting(read.caller) {
                 break;
             }

@@ -137,6 +137,9 @@ fn begin_at_start_of_leader(
     let history = LogHistory::decode(history).ok();
     let history = history.filter(|history| history.end() == needed.position());
     let history = history.ok_or(ErrorCode::CorruptMessage)?;
+
+    // The new segment needs room, and an install that fails takes the replica offline.
+    replica.trim(replica.high_watermark())?;
     replica.install_snapshot(needed, needed.position(), |log| {
         log.set_next_history(history);
         Ok(())

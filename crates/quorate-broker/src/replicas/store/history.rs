@@ -1,11 +1,13 @@
 //! What a log knows of all its entries, including those that it has trimmed.
 
-use bytes::{BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use quorate_types::{LeaderEpoch, Offset};
 
 use super::codec::{GetField, Malformed, PutField};
 use super::writers::Writers;
 use crate::replicas::{LogEntry, LogPosition};
+
+const VERSION: u8 = 1;
 
 /// The epochs and the writers of the entries before an offset. Each segment begins with the history
 /// of the earlier segments, and a follower that skips trimmed entries receives their history.
@@ -42,7 +44,7 @@ impl LogHistory {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
+        let mut bytes = vec![VERSION];
         bytes.put_i64(self.end.0);
         bytes.put_count(self.epochs.len());
         for (epoch, first) in &self.epochs {
@@ -54,6 +56,9 @@ impl LogHistory {
     }
 
     pub(super) fn decode(mut bytes: Bytes) -> Result<LogHistory, Malformed> {
+        if bytes.try_get_u8()? != VERSION {
+            return Err(Malformed);
+        }
         let end = bytes.get_offset()?;
         let epochs = bytes.get_list(|bytes| Ok((bytes.get_epoch()?, bytes.get_offset()?)))?;
 

@@ -21,7 +21,7 @@ use crate::replicas::{
 
 /// A batch is full once it has this size. Its last write can nearly double it.
 const BATCH_BYTES: usize = MAX_ENTRY_BYTES;
-const MAX_BATCH_WRITES: usize = 4096;
+pub(super) const MAX_BATCH_WRITES: usize = 4096;
 
 /// The size of a response with old entries.
 const COPY_BYTES: usize = 1 << 20;
@@ -174,18 +174,25 @@ impl Leader {
     }
 
     fn take_batch(&mut self, log: &SegmentLog, round: &mut Round) -> Vec<PendingWrite> {
-        let max_writes = log.history().writers.room().min(MAX_BATCH_WRITES);
+        let known = &log.history().writers;
+        let mut room = known.room();
         let mut batch = Vec::new();
         let mut writers = BTreeSet::new();
         let mut bytes = 0;
 
         // A second write of a writer waits for the next batch, when the log knows the first one.
         while bytes < BATCH_BYTES
-            && batch.len() < max_writes
+            && batch.len() < MAX_BATCH_WRITES
             && self.queued.front().is_some_and(|write| writers.insert(write.id.writer))
             && let Some(write) = self.queued.pop_front()
         {
+            let new_writers = usize::from(!known.contains(write.id.writer));
+            if new_writers > room {
+                self.queued.push_front(write);
+                break;
+            }
             if self.needs_append(log, &write, round) {
+                room -= new_writers;
                 bytes += write.data.len();
                 batch.push(write);
             }

@@ -49,6 +49,8 @@ mod replica;
 mod requests;
 mod round;
 mod storage;
+#[cfg(test)]
+mod tests;
 mod writers;
 
 /// What the drivers need.

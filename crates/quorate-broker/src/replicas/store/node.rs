@@ -167,6 +167,11 @@ impl StoreNode {
         }
     }
 
+    /// Reports that the connection to a leader has ended. The fetches on it get no response.
+    pub fn on_disconnected(&mut self, leader: NodeId) {
+        self.copies.remove(&leader);
+    }
+
     /// Takes the result of a job.
     pub fn on_job_done(&mut self, result: StoreJobResult) {
         self.job_count -= 1;

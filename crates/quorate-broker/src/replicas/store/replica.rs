@@ -4,17 +4,19 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_metadata::PartitionId;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Offset};
 
 use super::confirmations::Confirmations;
 use super::follower::Follower;
-use super::leader::{Leader, PendingWrite, refuse_fetch};
+use super::leader::{Leader, MAX_BATCH_WRITES, PendingWrite, refuse_fetch};
 use super::log::{FinishedSync, SegmentLog};
 use super::messages::{Body, Peer};
 use super::node::{StoreJob, StoreOutput};
 use super::requests::{Entry, Freshness, StoreError, StoreRequest, StoreResponse, Token};
 use super::round::{Caller, POLL_INTERVAL, Round};
 use super::writers::user_data;
+use crate::replicas::log_reporter::LogDescription;
 use crate::replicas::{AssignedReplica, PartitionReplica, ReplicaLog, ReplicaRole};
 
 /// A read returns about this much at most, and a job reads about this much before writes go on.
@@ -72,18 +74,20 @@ pub(super) struct StoreReplica {
     /// The reads that need no confirmation, or have it.
     reads: Vec<PendingRead>,
     is_syncing: bool,
+    is_salvaged: bool,
     retention_bytes: Option<u64>,
     next_trim: MonoTime,
 }
 
 impl StoreReplica {
-    pub(super) fn new(replica: PartitionReplica<SegmentLog>) -> StoreReplica {
+    pub(super) fn new(replica: PartitionReplica<SegmentLog>, is_salvaged: bool) -> StoreReplica {
         StoreReplica {
             replica,
             role: Role::Idle,
             confirmations: Confirmations::default(),
             reads: Vec::new(),
             is_syncing: false,
+            is_salvaged,
             retention_bytes: None,
             next_trim: MonoTime::ZERO,
         }
@@ -95,16 +99,23 @@ impl StoreReplica {
         segment_bytes: u64,
         round: &mut Round,
     ) {
+        if let Some(description) = &assigned.description {
+            description.get_or_init(|| LogDescription {
+                // A salvaged log may lack committed entries that a replica which is down still has.
+                is_durable: !self.is_salvaged,
+                max_unsynced_entries: MAX_BATCH_WRITES as i32,
+                ..self.replica.describe_log()
+            });
+        }
+        self.is_salvaged &= !matches!(assigned.role, ReplicaRole::Leader(_));
         self.replica.assign(assigned);
 
         // As in Kafka, a missing or negative value keeps everything.
         let retention = assigned.configs.get("retention.bytes");
         self.retention_bytes = retention.and_then(|text| text.trim().parse().ok());
         let by_retention = self.retention_bytes.map_or(u64::MAX, |bytes| bytes / 4);
-        let _ = self.replica.call_log(|log| {
-            log.set_max_segment_bytes(segment_bytes.min(by_retention.max(MIN_SEGMENT_BYTES)));
-            Ok(())
-        });
+        let segment_bytes = segment_bytes.min(by_retention.max(MIN_SEGMENT_BYTES));
+        self.replica.log_mut().set_max_segment_bytes(segment_bytes);
 
         let role = match (&assigned.role, &self.role) {
             (ReplicaRole::Leader(isr), Role::Leader(leader)) if *isr == leader.isr => return,
@@ -120,6 +131,13 @@ impl StoreReplica {
     /// Responds to all requests. The replica does not touch its files again.
     pub(super) fn stop(&mut self, round: &mut Round) {
         self.set_role(Role::Stopped, round);
+        self.refuse_waiting(round);
+    }
+
+    fn refuse_waiting(&mut self, round: &mut Round) {
+        if !matches!(self.role, Role::Stopped) {
+            self.set_role(Role::Idle, round);
+        }
         for read in self.reads.drain(..) {
             round.fail(read.caller, StoreError::NotLeader);
         }
@@ -134,8 +152,12 @@ impl StoreReplica {
 
     /// Handles the inputs, and then does all that has become possible.
     pub(super) fn run(&mut self, inputs: Vec<Input>, round: &mut Round) {
-        if self.replica.is_offline() || matches!(self.role, Role::Stopped) {
-            self.stop(round);
+        let is_stopped = matches!(self.role, Role::Stopped);
+        if self.replica.is_offline() || is_stopped {
+            self.refuse_waiting(round);
+            if !is_stopped && self.replica.is_damaged() && round.may_block() {
+                self.replica.log_mut().mark_as_damaged();
+            }
             return inputs.into_iter().for_each(|input| input.refuse(round));
         }
 
@@ -154,6 +176,9 @@ impl StoreReplica {
         self.begin_sync(round);
         self.serve_reads(round);
         self.apply_retention(round);
+
+        // The next round responds to those who wait.
+        round.needs_job |= self.replica.is_offline();
     }
 
     fn handle(&mut self, input: Input, round: &mut Round) {
@@ -173,6 +198,12 @@ impl StoreReplica {
                 let read = PendingRead { caller, freshness, from, max_bytes };
                 match (freshness, role) {
                     (Freshness::Latest, Role::Leader(_)) => self.confirmations.add(read),
+                    // Only a confirmed leader knows that a write which it lacks is lost.
+                    (Freshness::After(token), Role::Leader(_))
+                        if self.replica.log().epoch_at(token.offset) != Some(token.epoch) =>
+                    {
+                        self.confirmations.add(read);
+                    }
                     (Freshness::Latest, _) => round.fail(caller, StoreError::NotLeader),
                     (Freshness::After(_) | Freshness::Any, _) => self.reads.push(read),
                 }
@@ -237,7 +268,7 @@ impl StoreReplica {
                     self.reads.push(read);
                 }
                 Ok(true) => {
-                    let entries = self.read(read.from, read.max_bytes.min(MAX_READ_BYTES));
+                    let entries = self.read(round.partition, read);
                     let data = entries.iter().flatten().map(|entry| entry.data.len());
                     read_bytes += data.sum::<usize>().max(4096);
                     round.respond(read.caller, entries.map(StoreResponse::Entries));
@@ -257,17 +288,19 @@ impl StoreReplica {
             return Ok(token.offset < high_watermark);
         }
 
-        // A log that has gone on in a later epoch will never have the write. Any other log may only
-        // be behind.
-        let has_gone_on = match &self.role {
-            Role::Leader(leader) => leader.epoch >= token.epoch,
-            _ => log.epoch_at(high_watermark - 1) > Some(token.epoch),
-        };
+        // A log with commits of a later epoch will never have the write. Any other log may only be
+        // behind.
+        let has_gone_on = log.epoch_at(high_watermark - 1) > Some(token.epoch);
         if has_gone_on { Err(StoreError::UnknownToken) } else { Ok(false) }
     }
 
-    fn read(&mut self, from: Offset, max_bytes: usize) -> Result<Vec<Entry>, StoreError> {
-        let mut from = from.max(Offset::ZERO);
+    fn read(
+        &mut self,
+        partition: PartitionId,
+        read: PendingRead,
+    ) -> Result<Vec<Entry>, StoreError> {
+        let max_bytes = read.max_bytes.min(MAX_READ_BYTES);
+        let mut from = read.from.max(Offset::ZERO);
         let start = self.replica.log().start().offset;
         if from < start {
             return Err(StoreError::Expired { start });
@@ -278,11 +311,17 @@ impl StoreReplica {
             let read = self.replica.read_to_high_watermark(from, max_bytes);
             let read = read.map_err(|_| StoreError::Unavailable)?;
 
-            // The copy keeps a small entry from holding the whole buffer of the read.
-            let entries = Vec::from_iter(read.iter().filter_map(|entry| {
-                let data = Bytes::copy_from_slice(user_data(&entry.data)?);
-                Some(Entry { offset: entry.offset, data })
-            }));
+            let mut entries = Vec::new();
+            for entry in read.iter().filter(|entry| !entry.data.is_empty()) {
+                // The copy keeps a small entry from holding the whole buffer of the read.
+                let data = user_data(&entry.data).ok_or(StoreError::Unavailable)?;
+                let token = Token { partition, offset: entry.offset, epoch: entry.epoch };
+                entries.push(Entry {
+                    offset: entry.offset,
+                    token,
+                    data: Bytes::copy_from_slice(data),
+                });
+            }
             match read.last() {
                 Some(last) if entries.is_empty() => from = last.end,
                 _ => return Ok(entries),

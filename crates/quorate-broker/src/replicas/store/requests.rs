@@ -55,6 +55,10 @@ pub enum Freshness {
 pub struct Entry {
     /// The position in the partition. Offsets increase, but a change of the leader can skip one.
     pub offset: Offset,
+    /// Pass the token of the last entry that you have applied to [`Freshness::After`]. The read
+    /// then fails if a forced election has removed that entry, instead of continuing another
+    /// history.
+    pub token: Token,
     /// The bytes that were written.
     pub data: Bytes,
 }

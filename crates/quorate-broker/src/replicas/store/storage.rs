@@ -212,6 +212,7 @@ impl StoreStorage {
         directory: &ReplicaDirectory,
     ) -> io::Result<HostedReplica> {
         let mut files = self.take_files(partition, directory);
+        let is_salvaged = files.existing.contains(&LogFile::Salvage);
         let log = SegmentLog::open(&mut files, directory.was_closed_cleanly());
         let log = log.inspect_err(|error| {
             self.found.insert((directory.id(), partition), files.existing);
@@ -221,7 +222,8 @@ impl StoreStorage {
         })?;
 
         let bytes = log.shared_bytes();
-        let replica = StoreReplica::new(PartitionReplica::new(partition, directory, log));
+        let replica =
+            StoreReplica::new(PartitionReplica::new(partition, directory, log), is_salvaged);
         let replica = Arc::new(Mutex::new(replica));
         Ok(HostedReplica { replica, directory: directory.id(), bytes, followed: None })
     }
@@ -313,6 +315,9 @@ impl ReplicaStorage for StoreStorage {
 
                 // The failure of a replica makes the stop unclean anyway.
                 let _ = replica.replica.call_log(SegmentLog::write_summary);
+                if replica.replica.is_damaged() {
+                    replica.replica.log_mut().mark_as_damaged();
+                }
                 if replica.replica.is_offline() { Ok(()) } else { replica.replica.close() }
             })?;
         }

@@ -43,7 +43,8 @@ pub fn encode_write(id: WriteId, now: WallTime, data: &[u8]) -> Bytes {
     bytes.into()
 }
 
-/// The user's bytes in an entry, or `None` if the entry is not a write.
+/// The user's bytes in an entry, or `None` if the entry is not a write. A new kind of entry needs
+/// new versions of the files and of the protocol, so that no older node meets it.
 pub(super) fn user_data(entry: &[u8]) -> Option<&[u8]> {
     entry.get(WRITE_HEADER_BYTES..).filter(|_| entry[0] == WRITE)
 }
@@ -72,7 +73,8 @@ struct LastWrite {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Writers {
     last_writes: BTreeMap<Uuid, LastWrite>,
-    by_offset: BTreeSet<(Offset, Uuid)>,
+    /// A writer that a leader with a fast clock has stamped comes last, and holds up no other.
+    by_age: BTreeSet<(WallTime, Uuid)>,
     /// The latest time in the id of a forgotten writer.
     forgotten_until: Option<WallTime>,
 }
@@ -97,9 +99,13 @@ impl Writers {
         Ok(None)
     }
 
-    /// How many writes may be appended together, so that the table stays within its limit.
+    pub(super) fn contains(&self, writer: Uuid) -> bool {
+        self.last_writes.contains_key(&writer)
+    }
+
+    /// How many new writers one batch may have. In a full table, one can replace an idle writer.
     pub(super) fn room(&self) -> usize {
-        MAX_WRITERS.saturating_sub(self.last_writes.len()).max(MIN_WRITERS)
+        MAX_WRITERS.saturating_sub(self.last_writes.len()).max(1)
     }
 
     pub(super) fn apply(&mut self, offset: Offset, entry: &[u8]) {
@@ -113,7 +119,7 @@ impl Writers {
             && let Some(oldest) = self.oldest_idle(write.appended_at)
         {
             self.last_writes.remove(&oldest.id.writer);
-            self.by_offset.pop_first();
+            self.by_age.pop_first();
             self.forgotten_until = self.forgotten_until.max(Some(oldest.id.time));
         }
     }
@@ -123,14 +129,14 @@ impl Writers {
         if let Some(previous) = self.last_writes.get(&writer) {
             // Rule 3 must cover all ids of the writer, even if its clock has jumped back.
             write.id.time = write.id.time.max(previous.id.time);
-            self.by_offset.remove(&(previous.offset, writer));
+            self.by_age.remove(&(previous.appended_at, writer));
         }
         self.last_writes.insert(writer, write);
-        self.by_offset.insert((write.offset, writer));
+        self.by_age.insert((write.appended_at, writer));
     }
 
     fn oldest_idle(&self, now: WallTime) -> Option<LastWrite> {
-        let oldest = self.last_writes[&self.by_offset.first()?.1];
+        let oldest = self.last_writes[&self.by_age.first()?.1];
         (now.0.saturating_sub(oldest.appended_at.0) >= MIN_IDLE_MS).then_some(oldest)
     }
 

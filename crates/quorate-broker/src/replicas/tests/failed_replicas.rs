@@ -1,12 +1,13 @@
 //! Replicas that fail while their directory works.
 
+use quorate_protocol::records::{MetadataRecord, PartitionChangeRecord};
 use quorate_types::ErrorCode;
 
 use super::directories::{
     add_partition, failure_reasons, reported_directories, with_two_directories,
 };
 use super::*;
-use crate::testing::partition_id;
+use crate::testing::{partition_id, topic_id};
 
 fn warnings(outputs: &[ReplicasOutput]) -> Vec<&str> {
     let warnings = outputs.iter().filter_map(|output| match output {
@@ -109,4 +110,96 @@ fn a_leader_that_the_storage_does_not_start_goes_offline() {
 
     assert_eq!(test.publish(), ["lead t-0@0", "idle t-0@0"]);
     assert!(warnings(&test.take_outputs())[0].contains("SharedIsr::start"));
+}
+
+/// `leader` is `None` if the leader epoch goes on.
+fn change_partition(
+    test: &mut TestReplicas,
+    leader: Option<i32>,
+    isr: &[i32],
+    elr: &[i32],
+    own: DirectoryId,
+) -> Vec<String> {
+    test.log.push_record(MetadataRecord::PartitionChange(PartitionChangeRecord {
+        topic_id: topic_id(1).0,
+        partition_id: 0,
+        leader: leader.unwrap_or(-2),
+        isr: Some(isr.to_vec()),
+        eligible_leader_replicas: Some(elr.to_vec()),
+        directories: Some(vec![own.0, broker_directory(2).0]),
+        ..Default::default()
+    }));
+    test.publish()
+}
+
+/// A store whose replica follows broker 2, and has just been reported as failed.
+fn with_failed_follower() -> TestReplicas {
+    let mut test = TestReplicas::with_config(&[1], |config| config.hosts_store = true);
+    test.log.add_topic(1, "t").add_partition(1, 0, &[1, 2], &[1, 2]);
+    fail_follower(&mut test);
+    test
+}
+
+fn fail_follower(test: &mut TestReplicas) {
+    change_partition(test, Some(2), &[1, 2], &[], broker_directory(1));
+    test.take_outputs();
+    let id = partition_id(1, 0);
+    test.storage.replicas[&id].directory.fail_replica(id, "bad checksum");
+    assert_eq!(reported_directories(test), [(0, DirectoryId::LOST)]);
+}
+
+#[test]
+fn a_store_rebuilds_a_failed_replica_when_it_has_left_the_elr_and_its_epoch_has_ended() {
+    let mut test = with_failed_follower();
+    change_partition(&mut test, None, &[2], &[1], DirectoryId::LOST);
+    assert_eq!(reported_directories(&mut test), [(0, DirectoryId::INCOMPLETE)]);
+
+    // A controller of 0.1.0 begins no epoch, so a fetch of the old log may still count.
+    change_partition(&mut test, None, &[2], &[], broker_directory(1));
+    assert_eq!(reported_directories(&mut test), [(0, DirectoryId::LOST)]);
+    change_partition(&mut test, None, &[2], &[], DirectoryId::LOST);
+    assert_eq!(reported_directories(&mut test), []);
+    assert_eq!(test.storage.removals, []);
+
+    let calls = change_partition(&mut test, Some(2), &[2], &[], DirectoryId::LOST);
+    assert!(calls[0] == "remove t-0" && calls[1].starts_with("follow t-0"), "{calls:?}");
+    assert_eq!(test.storage.removals, [(partition_id(1, 0), RemovalReason::Unknown)]);
+    assert_eq!(reported_directories(&mut test), [(0, broker_directory(1))]);
+    assert!(test.replicas.directories().all(ReplicaDirectory::is_intact));
+}
+
+#[test]
+fn a_store_keeps_a_failed_replica_that_may_be_the_best_copy_or_may_be_elected() {
+    let mut test = with_failed_follower();
+    change_partition(&mut test, Some(-1), &[], &[2], DirectoryId::LOST);
+    assert_eq!(reported_directories(&mut test), []);
+
+    change_partition(&mut test, Some(2), &[2], &[1], DirectoryId::LOST);
+    assert_eq!(test.storage.removals, []);
+}
+
+#[test]
+fn a_store_rebuilds_a_replica_only_three_times() {
+    let mut test = with_failed_follower();
+    for expected in [1, 2, 3, 3] {
+        if !test.storage.removals.is_empty() {
+            fail_follower(&mut test);
+        }
+        change_partition(&mut test, Some(2), &[2], &[], DirectoryId::LOST);
+        assert_eq!(test.storage.removals.len(), expected);
+    }
+}
+
+#[test]
+fn a_store_commits_with_one_replica_only_if_the_topic_says_so() {
+    let mut test = TestReplicas::with_config(&[1], |config| config.hosts_store = true);
+    test.log.add_topic(1, "t").add_partition(1, 0, &[1, 2], &[1]).add_partition(1, 1, &[1], &[1]);
+    test.publish();
+    let [of_two, of_one] = [0, 1].map(|index| test.isr_of(partition_id(1, index)));
+    assert_eq!(of_two.check_append(true), Err(ErrorCode::NotEnoughReplicas));
+    assert_eq!(of_one.check_append(true), Ok(()));
+
+    test.log.set_topic_config("t", "min.insync.replicas", "1");
+    test.publish();
+    assert_eq!(of_two.check_append(true), Ok(()));
 }

@@ -297,7 +297,7 @@ fn a_change_that_breaks_the_contract_takes_the_replica_offline_with_a_reason() {
         assert_eq!(result.is_ok(), follower.fetch_request().is_some());
     };
 
-    check(|_| (), "first_failure: None");
+    check(|_| (), "failures: {}");
     check(|log| drop(log.entries.remove(0)), "lacks the offsets from 0 to 1");
     check(|log| log.entries.truncate(4), "ends at 4, before");
     check(|log| drop(log.entries.pop()), "must keep its end");

@@ -5,6 +5,7 @@
 //! | `7.segment` | the segment with the number 7 |
 //! | `3-7.range` | nothing; the name says that the log consists of the segments 3 to 7 |
 //! | `summary` | the header that the next segment would have had at the last clean stop |
+//! | `damaged` | nothing; it keeps the next start from taking damage for the trace of a crash |
 //! | `salvage` | nothing; an operator creates it to keep the readable prefix of a damaged log |
 //! | `….1.stray` | quarantined bytes, which are never read again |
 //!
@@ -16,11 +17,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::BufMut;
 use quorate_metadata::PartitionId;
 use quorate_storage::vfs::{OpenMode, Vfs, VfsFile};
 use quorate_types::TopicId;
 
 use super::records::RecordReader;
+use crate::replicas::store::codec::PutField;
 
 /// `ENFILE` and `EMFILE`, which have no `ErrorKind`.
 const TOO_MANY_OPEN_FILES: [i32; 2] = [23, 24];
@@ -30,6 +33,7 @@ pub(in crate::replicas::store) enum LogFile {
     Segment(u64),
     Range(u64, u64),
     Summary,
+    Damaged,
     Salvage,
 }
 
@@ -48,6 +52,7 @@ impl LogFile {
                 LogFile::Range(number(first)?, number(last)?)
             }
             None if suffix == "summary" => LogFile::Summary,
+            None if suffix == "damaged" => LogFile::Damaged,
             None if suffix == "salvage" => LogFile::Salvage,
             _ => return None,
         };
@@ -59,6 +64,7 @@ impl LogFile {
             LogFile::Segment(number) => format!("{partition}.{number}.segment"),
             LogFile::Range(first, last) => format!("{partition}.{first}-{last}.range"),
             LogFile::Summary => format!("{partition}.summary"),
+            LogFile::Damaged => format!("{partition}.damaged"),
             LogFile::Salvage => format!("{partition}.salvage"),
         }
     }
@@ -87,22 +93,33 @@ impl LogFiles {
         self.vfs.open(&self.path(file), mode).map_err(|error| self.error(file, error))
     }
 
+    /// The initial value of the checksums in a segment. So a record of another log or segment is
+    /// invalid, whether an operator has misplaced its file or a crash has exposed an old block.
+    pub(super) fn checksum_seed(&self, number: u64) -> u32 {
+        let mut bytes = Vec::new();
+        bytes.put_partition(self.partition);
+        bytes.put_u64(number);
+        crc32c::crc32c(&bytes)
+    }
+
     /// Reads from the beginning of a segment.
     pub(super) fn read<T>(
         &self,
         number: u64,
         read: impl FnOnce(&mut RecordReader) -> io::Result<T>,
     ) -> io::Result<T> {
-        self.read_file(LogFile::Segment(number), read)
+        self.read_file(LogFile::Segment(number), number, read)
     }
 
     pub(super) fn read_file<T>(
         &self,
         name: LogFile,
+        number: u64,
         read: impl FnOnce(&mut RecordReader) -> io::Result<T>,
     ) -> io::Result<T> {
         let file = self.open(name, OpenMode::Read)?;
-        let result = file.len().and_then(|bytes| read(&mut RecordReader::new(file, bytes)));
+        let seed = self.checksum_seed(number);
+        let result = file.len().and_then(|bytes| read(&mut RecordReader::new(file, bytes, seed)));
         result.map_err(|error| self.error(name, error))
     }
 
@@ -167,6 +184,15 @@ impl LogFiles {
             }
         }
         self.sync_directory()
+    }
+
+    pub(super) fn mark_as_damaged(&mut self) {
+        if self.existing.contains(&LogFile::Damaged) {
+            return;
+        }
+        if let Err(error) = self.create(LogFile::Damaged, &[]).and_then(|_| self.sync_directory()) {
+            tracing::warn!("cannot mark a log as damaged, so the next start may cut it: {error}");
+        }
     }
 
     pub(super) fn sync_directory(&self) -> io::Result<()> {

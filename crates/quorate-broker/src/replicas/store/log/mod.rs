@@ -112,6 +112,10 @@ impl SegmentLog {
         self.next_history = Some(history);
     }
 
+    pub(super) fn mark_as_damaged(&mut self) {
+        self.files.mark_as_damaged();
+    }
+
     /// The files, which the log must not use any more.
     pub(super) fn files(&self) -> LogFiles {
         self.files.clone()
@@ -124,7 +128,7 @@ impl SegmentLog {
             return Ok(LogHistory::default());
         }
         self.files.read(first.number, |reader| {
-            reader.read_header(first.number)?;
+            reader.read_header()?;
             reader.read_history(first.start)
         })
     }
@@ -169,6 +173,7 @@ impl SegmentLog {
         Ok(Some(LogSync {
             file: self.open_tail()?,
             end: self.end(),
+            bytes: self.tail.bytes,
             directory: self.has_unsynced_names.then_some(directory),
         }))
     }
@@ -193,7 +198,8 @@ impl SegmentLog {
             return Ok(());
         }
         self.sync()?;
-        let summary = self.next_header().encode(&self.tail.history);
+        let seed = self.files.checksum_seed(self.last_number + 1);
+        let summary = self.next_header().encode(&self.tail.history, seed);
         let _ = self.files.create(LogFile::Summary, &summary);
         Ok(())
     }
@@ -234,7 +240,6 @@ impl SegmentLog {
 
     fn next_header(&self) -> SegmentHeader {
         SegmentHeader {
-            number: self.last_number + 1,
             start: self.tail.history.end(),
             previous_bytes: self.tail.bytes,
             previous_index: self.tail.index.clone(),
@@ -254,7 +259,10 @@ impl SegmentLog {
             let problem = format!("it has {bytes} bytes instead of {}", self.tail.bytes);
             return Err(self.files.damage(name, problem));
         }
-        Ok(self.unsynced.insert(Arc::new(UnsyncedFile::new(file, self.files.path(name)))).clone())
+        Ok(self
+            .unsynced
+            .insert(Arc::new(UnsyncedFile::new(file, self.files.path(name), bytes)))
+            .clone())
     }
 
     /// Rule 4.
@@ -262,7 +270,7 @@ impl SegmentLog {
         let tail = self.open_tail()?;
         let name = LogFile::Segment(self.last_number);
         tail.file.truncate(bytes).map_err(|error| self.files.error(name, error))?;
-        tail.sync()
+        tail.sync(bytes)
     }
 
     /// Renames the range. The caller syncs the directory.
@@ -286,18 +294,21 @@ impl SegmentLog {
         }
 
         let header = SegmentHeader { start: history.end(), ..self.next_header() };
-        let bytes = header.encode(&history);
-        let name = LogFile::Segment(header.number);
-        UnsyncedFile::new(self.files.create(name, &bytes)?, self.files.path(name)).sync()?;
+        let number = self.last_number + 1;
+        let bytes = header.encode(&history, self.files.checksum_seed(number));
+        let name = LogFile::Segment(number);
+        let length = bytes.len() as u64;
+        UnsyncedFile::new(self.files.create(name, &bytes)?, self.files.path(name), 0)
+            .sync(length)?;
         self.files.sync_directory()?;
-        self.set_range(first, header.number)?;
+        self.set_range(first, number)?;
 
         self.finished.push_back(self.last());
         self.finished.retain(|segment| segment.number >= first);
-        self.last_number = header.number;
+        self.last_number = number;
         self.last_start = header.start;
         self.synced_end = header.start.offset;
-        self.tail = Tail { history, index: Vec::new(), bytes: bytes.len() as u64 };
+        self.tail = Tail { history, index: Vec::new(), bytes: length };
         self.on_segments_changed();
         Ok(())
     }
@@ -330,7 +341,7 @@ impl SegmentLog {
             search(&self.tail.index)
         } else {
             let next = segment.number + 1;
-            search(&self.files.read(next, |reader| reader.read_header(next))?.previous_index)
+            search(&self.files.read(next, |reader| reader.read_header())?.previous_index)
         };
         let name = LogFile::Segment(segment.number);
         found.ok_or_else(|| self.files.damage(name, format!("its index lacks offset {offset}")))
@@ -372,7 +383,8 @@ impl ReplicaLog for SegmentLog {
             None => self.files.open(name, OpenMode::Read)?,
         };
 
-        let mut reader = RecordReader::new(file, segment.bytes);
+        let mut reader =
+            RecordReader::new(file, segment.bytes, self.files.checksum_seed(segment.number));
         reader.seek(position);
         let skipped_bytes = if offset < from { INDEX_INTERVAL as usize } else { 0 };
         reader.chunk_bytes = max_bytes.saturating_add(skipped_bytes).max(reader.chunk_bytes);
@@ -411,13 +423,14 @@ impl ReplicaLog for SegmentLog {
             self.begin_segment(self.tail.history.clone(), self.first_number())?;
         }
 
+        let seed = self.files.checksum_seed(self.last_number);
         let mut bytes = match self.tail.bytes {
-            0 => SegmentHeader::default().encode(&self.tail.history),
+            0 => SegmentHeader::default().encode(&self.tail.history, seed),
             _ => Vec::new(),
         };
         let header_bytes = bytes.len() as u64;
         bytes.reserve(entries.iter().map(|entry| ENTRY_OVERHEAD + entry.data.len()).sum());
-        entries.iter().for_each(|entry| put_entry(&mut bytes, entry));
+        entries.iter().for_each(|entry| put_entry(&mut bytes, entry, seed));
 
         if let Err(error) = self.open_tail()?.file.write_at(self.tail.bytes, &bytes) {
             // A refused append leaves nothing, because the next entries get the same offsets.
@@ -446,6 +459,7 @@ impl ReplicaLog for SegmentLog {
             self.files.remove(LogFile::Summary)?;
         }
         self.files.sync_directory()?;
+        self.open_tail()?;
 
         // The log changes from here on, so no error is temporary.
         let mut change = || {

@@ -2,8 +2,8 @@
 //!
 //! | Record | Fields |
 //! |---|---|
-//! | every record | the length of the rest after the checksum (4 bytes), its CRC-32C (4) |
-//! | first | the format's version (2), the segment's number (8), its start (12), the length of the previous segment (8), the index of that segment |
+//! | every record | the length of the rest after the checksum (4 bytes), its CRC-32C (4), which begins with the partition and the segment's number |
+//! | first | the format's version (2), the segment's start (12), the length of the previous segment (8), the index of that segment |
 //! | second | the [history](LogHistory) of the earlier entries |
 //! | an entry | the offset (8), the leader epoch (4), the data |
 //!
@@ -36,7 +36,6 @@ pub(super) type SegmentIndex = Vec<(Offset, u64)>;
 /// The first record of a segment.
 #[derive(Debug, Default)]
 pub(super) struct SegmentHeader {
-    pub number: u64,
     pub start: LogPosition,
     /// A finished segment never changes, so its successor holds its length and its index.
     pub previous_bytes: u64,
@@ -45,11 +44,10 @@ pub(super) struct SegmentHeader {
 
 impl SegmentHeader {
     /// Both records of the header.
-    pub(super) fn encode(&self, history: &LogHistory) -> Vec<u8> {
+    pub(super) fn encode(&self, history: &LogHistory, seed: u32) -> Vec<u8> {
         let mut bytes = Vec::new();
-        put_record(&mut bytes, |bytes| {
+        put_record(&mut bytes, seed, |bytes| {
             bytes.put_u16(FORMAT_VERSION);
-            bytes.put_u64(self.number);
             bytes.put_position(self.start);
             bytes.put_u64(self.previous_bytes);
             bytes.put_count(self.previous_index.len());
@@ -58,13 +56,12 @@ impl SegmentHeader {
                 bytes.put_u64(*position);
             }
         });
-        put_record(&mut bytes, |bytes| bytes.extend(history.encode()));
+        put_record(&mut bytes, seed, |bytes| bytes.extend(history.encode()));
         bytes
     }
 
     fn decode(mut bytes: Bytes) -> Result<SegmentHeader, Malformed> {
         Ok(SegmentHeader {
-            number: bytes.try_get_u64()?,
             start: bytes.get_position()?,
             previous_bytes: bytes.try_get_u64()?,
             previous_index: bytes.get_list(|at| Ok((at.get_offset()?, at.try_get_u64()?)))?,
@@ -72,22 +69,22 @@ impl SegmentHeader {
     }
 }
 
-pub(super) fn put_entry(bytes: &mut Vec<u8>, entry: &LogEntry) {
-    put_record(bytes, |bytes| {
+pub(super) fn put_entry(bytes: &mut Vec<u8>, entry: &LogEntry, seed: u32) {
+    put_record(bytes, seed, |bytes| {
         bytes.put_i64(entry.offset.0);
         bytes.put_i32(entry.epoch.0);
         bytes.put_slice(&entry.data);
     });
 }
 
-fn put_record(bytes: &mut Vec<u8>, put_body: impl FnOnce(&mut Vec<u8>)) {
+fn put_record(bytes: &mut Vec<u8>, seed: u32, put_body: impl FnOnce(&mut Vec<u8>)) {
     let start = bytes.len();
     bytes.put_bytes(0, PREFIX_BYTES);
     put_body(bytes);
 
     let (mut prefix, body) = bytes[start..].split_at_mut(PREFIX_BYTES);
     prefix.put_u32(body.len() as u32);
-    prefix.put_u32(crc32c::crc32c(body));
+    prefix.put_u32(crc32c::crc32c_append(seed, body));
 }
 
 /// Reads the records of a segment in order. A bad record is an error of the kind `InvalidData`.
@@ -98,12 +95,13 @@ pub(super) struct RecordReader {
     pub end: u64,
     /// How much to read at once.
     pub chunk_bytes: usize,
+    seed: u32,
     buffer: Bytes,
 }
 
 impl RecordReader {
-    pub(super) fn new(file: Arc<dyn VfsFile>, end: u64) -> RecordReader {
-        RecordReader { file, position: 0, end, chunk_bytes: 4096, buffer: Bytes::new() }
+    pub(super) fn new(file: Arc<dyn VfsFile>, end: u64, seed: u32) -> RecordReader {
+        RecordReader { file, position: 0, end, chunk_bytes: 4096, seed, buffer: Bytes::new() }
     }
 
     pub(super) fn seek(&mut self, position: u64) {
@@ -115,7 +113,7 @@ impl RecordReader {
         self.position >= self.end
     }
 
-    pub(super) fn read_header(&mut self, number: u64) -> io::Result<SegmentHeader> {
+    pub(super) fn read_header(&mut self) -> io::Result<SegmentHeader> {
         // A later format is no damage, which would be cut or quarantined.
         let version = self.peek_record()?.try_get_u16().unwrap_or_default();
         if version > FORMAT_VERSION {
@@ -128,9 +126,7 @@ impl RecordReader {
 
         self.read_record(|mut body| {
             body.try_get_u16()?;
-            Some(SegmentHeader::decode(body)?)
-                .filter(|header| header.number == number)
-                .ok_or(Malformed)
+            SegmentHeader::decode(body)
         })
     }
 
@@ -173,14 +169,13 @@ impl RecordReader {
         let length = prefix.get_u32() as usize;
         let checksum = prefix.get_u32();
 
-        // Zeros would have a correct checksum.
         if !(1..=MAX_RECORD_BYTES).contains(&length) {
             return Err(self.damage("has an impossible length"));
         }
         self.fill(PREFIX_BYTES + length)?;
 
         let body = self.buffer.slice(PREFIX_BYTES..PREFIX_BYTES + length);
-        if crc32c::crc32c(&body) != checksum {
+        if crc32c::crc32c_append(self.seed, &body) != checksum {
             return Err(self.damage("has a wrong checksum"));
         }
         Ok(body)

@@ -4,7 +4,8 @@
 //!   quarantined. Valid records after a hole prove nothing, because a power failure reorders
 //!   unsynced pages.
 //! - Anything else is damage: a bad record after a clean stop, a missing or shortened segment, or a
-//!   missing range. Damage inside an earlier segment is found when it is read.
+//!   missing range. Damage inside an earlier segment is found when it is read. A file marks a
+//!   damaged log, because its node's next start counts as one after a crash.
 //! - If an operator has created the file `salvage`, every segment is read, and the log is cut at
 //!   its first damage.
 
@@ -21,15 +22,29 @@ const SCAN_CHUNK_BYTES: usize = 1 << 20;
 const WHOLE_SEGMENT: Offset = Offset(i64::MAX);
 
 impl SegmentLog {
-    /// Damage is an error of the kind `InvalidData`, and leaves the files as they are.
+    /// Damage is an error of the kind `InvalidData`, and only adds its mark to the files.
     pub(in crate::replicas::store) fn open(
         files: &mut LogFiles,
-        mut was_closed_cleanly: bool,
+        was_closed_cleanly: bool,
     ) -> io::Result<SegmentLog> {
+        SegmentLog::recover(files, was_closed_cleanly).inspect_err(|error| {
+            if error.kind() == io::ErrorKind::InvalidData {
+                files.mark_as_damaged();
+            }
+        })
+    }
+
+    fn recover(files: &mut LogFiles, mut was_closed_cleanly: bool) -> io::Result<SegmentLog> {
         let is_salvaged = files.existing.contains(&LogFile::Salvage);
         if is_salvaged {
             salvage(files)?;
             was_closed_cleanly = false;
+        }
+
+        if files.existing.contains(&LogFile::Damaged) {
+            let problem =
+                "the log was found damaged; delete this file only if you have repaired it";
+            return Err(files.damage(LogFile::Damaged, problem));
         }
 
         let range = find_range(files)?;
@@ -118,7 +133,7 @@ fn read_segments(
         // Segment 0 has a fixed start, and may lack its header if it has no entries.
         let (header, bytes) = files.read(number, |reader| match number {
             0 => Ok((Default::default(), reader.end)),
-            _ => Ok((reader.read_header(number)?, reader.end)),
+            _ => Ok((reader.read_header()?, reader.end)),
         })?;
 
         if let Some(previous) = finished.back()
@@ -148,8 +163,8 @@ fn recover_tail(files: &LogFiles, number: u64, was_closed_cleanly: bool) -> io::
 /// The state of a segment at the last clean stop, if its summary is readable.
 fn read_summary(files: &LogFiles, number: u64) -> Option<Tail> {
     files.existing.get(&LogFile::Summary)?;
-    let summary = files.read_file(LogFile::Summary, |reader| {
-        let header = reader.read_header(number + 1)?;
+    let summary = files.read_file(LogFile::Summary, number + 1, |reader| {
+        let header = reader.read_header()?;
         let history = reader.read_history(header.start)?;
         Ok(Tail { history, index: header.previous_index, bytes: header.previous_bytes })
     });
@@ -174,7 +189,7 @@ pub(super) fn scan(
             Some(known) => known,
             None if reader.end == 0 && number == 0 => return Ok((Tail::default(), None)),
             None => {
-                let header = reader.read_header(number);
+                let header = reader.read_header();
                 match header.and_then(|header| reader.read_history(header.start)) {
                     Ok(history) => Tail { history, index: Vec::new(), bytes: reader.position },
                     // Only the first header is written together with entries.
@@ -232,6 +247,7 @@ fn cut(files: &LogFiles, number: u64, bytes: u64) -> io::Result<()> {
 /// others. The last of them may still end with a bad record. A crash only repeats this function.
 fn salvage(files: &mut LogFiles) -> io::Result<()> {
     files.remove(LogFile::Summary)?;
+    files.remove(LogFile::Damaged)?;
     let old_ranges = ranges(files);
     let mut kept: Option<(u64, u64)> = None;
     for number in segment_numbers(files) {

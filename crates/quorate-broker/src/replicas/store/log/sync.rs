@@ -16,25 +16,31 @@ use super::files::sync_directory;
 pub(super) struct UnsyncedFile {
     pub file: Arc<dyn VfsFile>,
     path: PathBuf,
-    /// The system reports a failure only once, so a concurrent or later sync would succeed.
-    has_failed: Mutex<bool>,
+    /// The length at the last good sync, or `None` after a failure. The system reports a failure
+    /// only once, so a concurrent or later sync would succeed.
+    synced_bytes: Mutex<Option<u64>>,
 }
 
 impl UnsyncedFile {
-    pub(super) fn new(file: Arc<dyn VfsFile>, path: PathBuf) -> UnsyncedFile {
-        UnsyncedFile { file, path, has_failed: Mutex::new(false) }
+    pub(super) fn new(file: Arc<dyn VfsFile>, path: PathBuf, bytes: u64) -> UnsyncedFile {
+        UnsyncedFile { file, path, synced_bytes: Mutex::new(Some(bytes)) }
     }
 
-    pub(super) fn sync(&self) -> io::Result<()> {
-        let mut has_failed = self.has_failed.lock();
-        let result = match *has_failed {
-            true => Err(io::Error::other("an earlier sync has failed")),
-            false => self.file.sync(),
-        };
-        *has_failed = result.is_err();
-        result.map_err(|error| {
-            io::Error::other(format!("cannot sync {}: {error}", self.path.display()))
-        })
+    /// Makes at least the first `bytes` durable.
+    pub(super) fn sync(&self, bytes: u64) -> io::Result<()> {
+        let failure =
+            |cause| io::Error::other(format!("cannot sync {}: {cause}", self.path.display()));
+        let mut state = self.synced_bytes.lock();
+        let synced_bytes =
+            state.take().ok_or_else(|| failure("an earlier sync has failed".into()))?;
+
+        if let Err(error) = self.file.sync() {
+            // The page cache would show the unwritten bytes to the next process.
+            let _ = self.file.truncate(synced_bytes);
+            return Err(failure(error.to_string()));
+        }
+        *state = Some(synced_bytes.max(bytes));
+        Ok(())
     }
 }
 
@@ -43,13 +49,14 @@ impl UnsyncedFile {
 pub(in crate::replicas::store) struct LogSync {
     pub(super) file: Arc<UnsyncedFile>,
     pub(super) end: Offset,
+    pub(super) bytes: u64,
     /// The directory, unless the names of the log's files are known to be durable.
     pub(super) directory: Option<(Arc<dyn Vfs>, PathBuf)>,
 }
 
 impl LogSync {
     pub(in crate::replicas::store) fn run(self) -> io::Result<FinishedSync> {
-        self.file.sync()?;
+        self.file.sync(self.bytes)?;
         if let Some((vfs, directory)) = &self.directory {
             sync_directory(&**vfs, directory)?;
         }

@@ -1,0 +1,261 @@
+//! Three nodes of a store on simulated disks, whose messages and jobs a test can hold back.
+
+mod formats;
+mod log;
+mod stories;
+mod writers;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_metadata::{ConfigValues, PartitionId};
+use quorate_storage::vfs::{Crash, MemVfs, Vfs};
+use quorate_types::{LeaderEpoch, MonoTime, NodeId, Offset, Uuid, WallTime};
+
+use super::exports::*;
+use crate::replicas::{ReplicaDirectory, ReplicaLog, ReplicaStorage, conformance};
+use crate::testing::partition_id;
+
+const A: i32 = 1;
+const B: i32 = 2;
+const C: i32 = 3;
+
+type Outcome = Result<StoreResponse, StoreError>;
+
+fn partition() -> PartitionId {
+    partition_id(1, 0)
+}
+
+fn id(writer: u32, sequence: u64) -> WriteId {
+    let writer = Uuid::from_bytes(u128::from(writer).to_be_bytes());
+    WriteId { writer, sequence, time: WallTime(0) }
+}
+
+struct TestNode {
+    files: MemVfs,
+    directory: ReplicaDirectory,
+    storage: StoreStorage,
+    core: StoreNode,
+    jobs: VecDeque<StoreJob>,
+    /// Whether its jobs wait.
+    is_disk_slow: bool,
+}
+
+impl TestNode {
+    fn start(files: MemVfs, was_closed_cleanly: bool) -> TestNode {
+        let directory = conformance::directory("/data", was_closed_cleanly);
+        files.create_dir_all(directory.path()).unwrap();
+        let mut storage = StoreStorage::new(Arc::new(files.clone()));
+        storage.recover(&directory, &BTreeSet::new()).unwrap();
+        let core = StoreNode::new(storage.replicas().clone());
+        TestNode { files, directory, storage, core, jobs: VecDeque::new(), is_disk_slow: false }
+    }
+}
+
+struct Cluster {
+    nodes: BTreeMap<i32, TestNode>,
+    now: MonoTime,
+    /// The messages in flight, each with its sender.
+    messages: Vec<(i32, Peer, PeerMessage)>,
+    sent_count: usize,
+    /// The messages from the first node to the second one wait.
+    blocked: BTreeSet<(i32, i32)>,
+    responses: BTreeMap<u64, Outcome>,
+    request_count: u64,
+    epoch: i32,
+    configs: ConfigValues,
+}
+
+impl Cluster {
+    /// The first node of `isr` leads.
+    fn new(isr: &[i32]) -> Cluster {
+        let nodes = [A, B, C].map(|id| (id, TestNode::start(MemVfs::new(), false)));
+        let mut cluster = Cluster {
+            nodes: nodes.into(),
+            now: MonoTime::ZERO,
+            messages: Vec::new(),
+            sent_count: 0,
+            blocked: BTreeSet::new(),
+            responses: BTreeMap::new(),
+            request_count: 0,
+            epoch: -1,
+            configs: ConfigValues::default(),
+        };
+        cluster.elect(isr);
+        cluster
+    }
+
+    fn node(&mut self, id: i32) -> &mut TestNode {
+        self.nodes.get_mut(&id).unwrap()
+    }
+
+    /// Begins an epoch, of which only its ISR learns.
+    fn elect(&mut self, isr: &[i32]) {
+        self.epoch += 1;
+        isr.iter().for_each(|node| self.assign(*node, isr));
+        self.settle();
+    }
+
+    fn assign(&mut self, id: i32, isr: &[i32]) {
+        let isr = Vec::from_iter(isr.iter().copied().map(NodeId));
+        let node = self.nodes.get_mut(&id).unwrap();
+        let epoch = LeaderEpoch(self.epoch);
+        let mut assigned =
+            conformance::assignment(partition(), &node.directory, NodeId(id), &isr, epoch);
+        assigned.configs = self.configs.clone();
+        node.storage.assign(&assigned).unwrap();
+    }
+
+    fn kill(&mut self, id: i32) {
+        let files = self.node(id).files.clone();
+        self.nodes.insert(id, TestNode::start(files, false));
+        self.messages.retain(|(from, to, _)| *from != id && receiver(*to) != id);
+    }
+
+    fn cut_power(&mut self, id: i32) {
+        self.node(id).files.crash(Crash::LoseUnsynced);
+        self.kill(id);
+    }
+
+    fn isolate(&mut self, id: i32) {
+        self.blocked.extend([A, B, C].into_iter().flat_map(|other| [(id, other), (other, id)]));
+    }
+
+    fn heal(&mut self) {
+        self.blocked.clear();
+        self.nodes.values_mut().for_each(|node| node.is_disk_slow = false);
+        self.advance(100);
+    }
+
+    /// Queues a request without running the node.
+    fn send(&mut self, to: i32, request: StoreRequest) -> u64 {
+        self.request_count += 1;
+        let number = self.request_count;
+        self.node(to).core.request(number, partition(), request);
+        number
+    }
+
+    fn write(&mut self, to: i32, id: WriteId, data: impl Into<Bytes>) -> u64 {
+        let request = self.send(to, StoreRequest::Write(id, data.into()));
+        self.settle();
+        request
+    }
+
+    fn read(&mut self, to: i32, freshness: Freshness, from: i64) -> u64 {
+        let read = StoreRequest::Read { freshness, from: Offset(from), max_bytes: 1 << 20 };
+        let request = self.send(to, read);
+        self.settle();
+        request
+    }
+
+    fn is_waiting(&self, request: u64) -> bool {
+        !self.responses.contains_key(&request)
+    }
+
+    #[track_caller]
+    fn token(&self, request: u64) -> Token {
+        match self.responses.get(&request) {
+            Some(Ok(StoreResponse::Written(token))) => *token,
+            other => panic!("the write has ended with {other:?}"),
+        }
+    }
+
+    #[track_caller]
+    fn commit(&mut self, to: i32, id: WriteId, data: impl Into<Bytes>) -> Token {
+        let request = self.write(to, id, data);
+        self.token(request)
+    }
+
+    #[track_caller]
+    fn data(&self, request: u64) -> Vec<Bytes> {
+        match self.responses.get(&request) {
+            Some(Ok(StoreResponse::Entries(entries))) => {
+                entries.iter().map(|entry| entry.data.clone()).collect()
+            }
+            other => panic!("the read has ended with {other:?}"),
+        }
+    }
+
+    #[track_caller]
+    fn latest(&mut self, to: i32) -> Vec<Bytes> {
+        let request = self.read(to, Freshness::Latest, 0);
+        self.data(request)
+    }
+
+    fn error(&self, request: u64) -> Option<StoreError> {
+        self.responses.get(&request)?.clone().err()
+    }
+
+    fn log<T>(&mut self, id: i32, read: impl FnOnce(&SegmentLog) -> T) -> T {
+        let replicas = self.node(id).storage.replicas();
+        replicas.with_replica(partition(), |replica| read(replica.log())).unwrap()
+    }
+
+    fn end(&mut self, id: i32) -> i64 {
+        self.log(id, |log| log.end().0)
+    }
+
+    fn advance(&mut self, millis: u64) {
+        for _ in 0..millis.div_ceil(10) {
+            self.now = self.now + Duration::from_millis(10);
+            self.settle();
+        }
+    }
+
+    /// Runs until only time, or what is held back, could change anything.
+    fn settle(&mut self) {
+        for _ in 0..100_000 {
+            let ran_job = [A, B, C].map(|id| self.drive(id)).contains(&true);
+            if !self.deliver() && !ran_job {
+                return;
+            }
+        }
+        panic!("the nodes never come to rest");
+    }
+
+    /// Returns whether a job has run.
+    fn drive(&mut self, id: i32) -> bool {
+        let node = self.nodes.get_mut(&id).unwrap();
+        node.core.drive(self.now, WallTime(self.now.0 as i64 / 1000));
+        while let Some(output) = node.core.poll() {
+            match output {
+                StoreOutput::Respond { request, result } => {
+                    assert_eq!(self.responses.insert(request, result), None);
+                }
+                StoreOutput::Send { to, message, .. } => {
+                    self.sent_count += 1;
+                    self.messages.push((id, to, message));
+                }
+                StoreOutput::Run(job) => node.jobs.push_back(job),
+            }
+        }
+
+        let can_run = |job: &StoreJob| !node.is_disk_slow || !job.is_sync();
+        let job = node.jobs.iter().position(can_run).and_then(|index| node.jobs.remove(index));
+        job.map(|job| node.core.on_job_done(job.run())).is_some()
+    }
+
+    fn deliver(&mut self) -> bool {
+        let can_pass = |(from, to, _): &mut (i32, Peer, PeerMessage)| {
+            !self.blocked.contains(&(*from, receiver(*to)))
+        };
+        let arrived = Vec::from_iter(self.messages.extract_if(.., can_pass));
+        for (from, to, message) in &arrived {
+            let (sender, follower) = match to {
+                Peer::Leader(_) => (Peer::Follower(NodeId(*from)), NodeId(*from)),
+                Peer::Follower(follower) => (Peer::Leader(NodeId(*from)), *follower),
+            };
+            let decoded = PeerMessage::decode(message.encode(), follower).unwrap();
+            assert_eq!(decoded, *message);
+            self.node(receiver(*to)).core.on_message(sender, decoded).unwrap();
+        }
+        !arrived.is_empty()
+    }
+}
+
+fn receiver(to: Peer) -> i32 {
+    let (Peer::Leader(id) | Peer::Follower(id)) = to;
+    id.0
+}
