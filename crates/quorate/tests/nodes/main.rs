@@ -28,4 +28,5 @@ mod shards;
 mod silent_servers;
 mod slow_plugins;
 mod specs;
+mod store;
 mod tls;

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// The oldest first.
-const RELEASES: [&str; 1] = [include_str!("releases/1.txt")];
+const RELEASES: [&str; 2] = [include_str!("releases/1.txt"), include_str!("releases/2.txt")];
 
 /// Checks the samples, and collects their current forms.
 #[derive(Default)]
@@ -88,6 +88,7 @@ fn the_forms_are_those_of_the_latest_release_and_earlier_forms_are_readable() {
     samples::raft_responses(&mut forms);
     samples::raft_storage(&mut forms);
     samples::replicas(&mut forms);
+    samples::store(&mut forms);
 
     let current = forms.text.trim_end();
     let latest = RELEASES[RELEASES.len() - 1].trim_end();

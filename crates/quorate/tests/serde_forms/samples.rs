@@ -236,3 +236,34 @@ pub(crate) fn replicas(forms: &mut Forms) {
         );
     }
 }
+
+pub(crate) fn store(forms: &mut Forms) {
+    use quorate::store::{Entry, Freshness, StoreError, Token, WriteId};
+
+    let writer = Uuid::from_bytes([7; 16]);
+    let time = quorate::types::WallTime(1_700_000_000_000);
+    forms.check("WriteId", WriteId { writer, sequence: 3, time });
+
+    let partition = PartitionId::new(TopicId(Uuid::from_bytes([9; 16])), 4);
+    let token = Token { partition, offset: Offset(40), epoch: LeaderEpoch(3) };
+    forms.check("Freshness", [Freshness::Latest, Freshness::After(token), Freshness::Any]);
+
+    // Only the library constructs an entry.
+    let entry = serde_json::json!({ "offset": 40, "token": token, "data": [1, 2, 3] });
+    forms.check("Entry", serde_json::from_value::<Entry>(entry).unwrap());
+
+    use StoreError::*;
+    let retriable = [
+        NotLeader,
+        LeaderChanged,
+        NotEnoughReplicas,
+        TimedOut,
+        Overloaded,
+        OutOfSpace,
+        Unavailable,
+    ];
+    forms.check("StoreError, retriable", retriable);
+    let expired = Expired { start: Offset(40) };
+    let last = [TooLarge { bytes: 5 }, IdSuperseded, IdTooOld, IdInFuture, expired, UnknownToken];
+    forms.check("StoreError, final", last);
+}

@@ -60,6 +60,8 @@ struct Cluster {
     /// The messages in flight, each with its sender.
     messages: Vec<(i32, Peer, PeerMessage)>,
     sent_count: usize,
+    /// The frames that have arrived.
+    history: Vec<Bytes>,
     /// The messages from the first node to the second one wait.
     blocked: BTreeSet<(i32, i32)>,
     responses: BTreeMap<u64, Outcome>,
@@ -77,6 +79,7 @@ impl Cluster {
             now: MonoTime::ZERO,
             messages: Vec::new(),
             sent_count: 0,
+            history: Vec::new(),
             blocked: BTreeSet::new(),
             responses: BTreeMap::new(),
             request_count: 0,
@@ -249,6 +252,7 @@ impl Cluster {
             };
             let decoded = PeerMessage::decode(message.encode(), follower).unwrap();
             assert_eq!(decoded, *message);
+            self.history.push(message.encode());
             self.node(receiver(*to)).core.on_message(sender, decoded).unwrap();
         }
         !arrived.is_empty()
