@@ -51,7 +51,7 @@ impl StoreConfig {
     /// If the address is invalid, or is a wildcard such as `0.0.0.0:7000`.
     pub fn new(peers: &str) -> Result<StoreConfig, StartError> {
         let address = Address::parse_listener(peers).map_err(StartError::invalid_config)?;
-        if address.host.is_empty() || Address::is_wildcard(peers) {
+        if address.host.is_empty() || Address::is_wildcard(&address.host) {
             return Err(StartError::invalid_config(format!(
                 "{peers} is a wildcard; use the host at which the other nodes reach this node, and \
                  StoreConfig::with_listen_address for all interfaces"
