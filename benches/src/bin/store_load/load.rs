@@ -1,0 +1,180 @@
+//! The load generator. Each client has one request in flight, and the requests of all clients go to
+//! the partitions in turn.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use bytes::Bytes;
+use quorate::routing::{Route, Routes};
+use quorate::store::WriteIds;
+use quorate::types::Offset;
+use quorate_benches::duration_stats::DurationStats;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinSet;
+
+use crate::connection::Connection;
+use crate::protocol::{Operation, Request, Response};
+
+/// The load ends at the first of its limits, or at SIGTERM.
+#[derive(clap::Args)]
+pub struct Options {
+    #[arg(required = true)]
+    topics: Vec<String>,
+    /// The addresses of all nodes
+    #[arg(long, required = true, value_delimiter = ',')]
+    nodes: Vec<String>,
+    /// The number of writers or readers
+    #[arg(long, default_value_t = 1)]
+    clients: usize,
+    /// The size of an entry
+    #[arg(long, default_value_t = 1000)]
+    bytes: usize,
+    /// Limits the duration
+    #[arg(long)]
+    seconds: Option<f64>,
+    /// Limits the requests of all clients together
+    #[arg(long)]
+    requests: Option<u64>,
+    /// Writes one entry to the first partition, and reads that entry again and again
+    #[arg(long)]
+    read: bool,
+}
+
+struct Load {
+    routes: Routes,
+    /// The connections by the addresses of their nodes.
+    connections: BTreeMap<String, Connection>,
+    /// Each partition's topic and index.
+    partitions: Vec<(String, u64)>,
+    data: Bytes,
+    max_requests: u64,
+    started_requests: AtomicU64,
+    attempts: AtomicU64,
+    is_stopping: AtomicBool,
+}
+
+pub async fn run(controller: &str, options: Options) -> anyhow::Result<()> {
+    let load = Arc::new(Load::connect(controller, &options).await?);
+    let read_offset = match options.read {
+        true => Some(load.write(0, &mut WriteIds::new()).await?),
+        false => None,
+    };
+    load.attempts.store(0, Ordering::Relaxed);
+
+    let mut terminate = signal(SignalKind::terminate())?;
+    let limit = options.seconds.map_or(Duration::MAX, Duration::from_secs_f64);
+    let stopping = load.clone();
+    tokio::spawn(async move {
+        let _ = tokio::time::timeout(limit, terminate.recv()).await;
+        stopping.is_stopping.store(true, Ordering::Relaxed);
+    });
+    println!("READY");
+
+    let started = Instant::now();
+    let mut clients: JoinSet<_> =
+        (0..options.clients).map(|_| load.clone().run_client(read_offset)).collect();
+    let mut latencies = Vec::new();
+    while let Some(result) = clients.join_next().await {
+        latencies.push(result??);
+    }
+    let elapsed = started.elapsed();
+
+    let stats = DurationStats::of(latencies.concat());
+    let millis = |share| stats.quantile(share).as_secs_f64() * 1e3;
+    let results = serde_json::json!({
+        "requests": stats.count(),
+        "retries": load.attempts.load(Ordering::Relaxed) - stats.count() as u64,
+        "per_second": stats.count() as f64 / elapsed.as_secs_f64(),
+        "median_ms": millis(0.5),
+        "p99_ms": millis(0.99),
+        "max_ms": millis(1.0),
+    });
+    println!("{results}");
+    Ok(())
+}
+
+impl Load {
+    async fn connect(controller: &str, options: &Options) -> anyhow::Result<Load> {
+        let routes = Routes::follow(controller).await?;
+        let mut partitions = Vec::new();
+        for topic in &options.topics {
+            let count = routes.owner(topic, 0).await?.partition_count as u64;
+            partitions.extend((0..count).map(|index| (topic.clone(), index)));
+        }
+
+        let mut connections = BTreeMap::new();
+        for address in &options.nodes {
+            connections.insert(address.clone(), Connection::open(address).await?);
+        }
+        Ok(Load {
+            routes,
+            connections,
+            partitions,
+            data: (0..options.bytes).map(|index| index as u8).collect(),
+            max_requests: options.requests.unwrap_or(u64::MAX),
+            started_requests: AtomicU64::new(0),
+            attempts: AtomicU64::new(0),
+            is_stopping: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns the latency of each request.
+    async fn run_client(
+        self: Arc<Self>,
+        read_offset: Option<Offset>,
+    ) -> anyhow::Result<Vec<Duration>> {
+        let mut ids = WriteIds::new();
+        let mut latencies = Vec::new();
+        loop {
+            let number = self.started_requests.fetch_add(1, Ordering::Relaxed);
+            if number >= self.max_requests || self.is_stopping.load(Ordering::Relaxed) {
+                return Ok(latencies);
+            }
+
+            let sent = Instant::now();
+            if let Some(offset) = read_offset {
+                self.read(offset).await?;
+            } else {
+                self.write(number as usize % self.partitions.len(), &mut ids).await?;
+            }
+            latencies.push(sent.elapsed());
+        }
+    }
+
+    async fn write(&self, partition: usize, ids: &mut WriteIds) -> anyhow::Result<Offset> {
+        match self.call(partition, Operation::Write(ids.next_id(), self.data.clone())).await? {
+            Response::Written(offset) => Ok(offset),
+            _ => bail!("the response to a write has no offset"),
+        }
+    }
+
+    async fn read(&self, offset: Offset) -> anyhow::Result<()> {
+        let response = self.call(0, Operation::Read(offset)).await?;
+        let is_correct = matches!(response, Response::Entry(data) if data == self.data);
+        ensure!(is_correct, "a read has not returned the entry at offset {offset}");
+        Ok(())
+    }
+
+    /// Sends the operation to the partition's leader, and retries as a real client does.
+    async fn call(&self, partition: usize, operation: Operation) -> anyhow::Result<Response> {
+        let (topic, index) = &self.partitions[partition];
+        let operation = &operation;
+        let attempt = |route| async move {
+            match self.send(route, operation.clone()).await {
+                Ok(Response::Failed { is_retriable: true, reason }) => Err(reason),
+                Ok(Response::Failed { reason, .. }) => Ok(Err(anyhow!(reason))),
+                result => Ok(result),
+            }
+        };
+        self.routes.call(topic, *index, attempt).await?
+    }
+
+    async fn send(&self, route: Route, operation: Operation) -> anyhow::Result<Response> {
+        self.attempts.fetch_add(1, Ordering::Relaxed);
+        let connection = self.connections.get(&route.address).context("--nodes lacks a leader")?;
+        connection.call(Request { partition: route.partition(), operation }).await
+    }
+}
