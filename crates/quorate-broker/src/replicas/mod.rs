@@ -64,6 +64,10 @@
 //!   replica to [`INCOMPLETE`](quorate_types::DirectoryId::INCOMPLETE), which removes the replica
 //!   from the ELR. Only then does the broker request unfencing.
 //!
+//! The last leader is trusted without a comparison only if ELR is off, or if a replica does not use
+//! `PartitionReplica`. The controller then detects only a new disk, and files that were lost after
+//! a clean stop.
+//!
 //! # Removals
 //! The storage learns a [`RemovalReason`] for each replica that leaves, also for replicas that
 //! Recover finds without an assignment. The broker logs the replicas whose reason is unknown.

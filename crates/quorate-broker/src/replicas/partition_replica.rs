@@ -77,6 +77,18 @@ pub enum Unapplied {
 /// # }
 /// ```
 ///
+/// # Hosting replicas
+/// - All roles of the broker wait while `assign` waits for one replica's lock, so hold that lock
+///   for one append at most. Never wait for the lock on a thread of an async runtime, or one slow
+///   sync delays all partitions.
+/// - Cancel a waiting fetch at each `assign`, because the former leader may be frozen.
+/// - Limit how many replicas outside the ISR fetch at once. Their large responses would otherwise
+///   delay the commits.
+/// - If each log keeps a file open, count the replicas that a node has after a repair. A replica
+///   that cannot be opened stays offline until its node restarts.
+/// - Treat an index of the entries as a cache. Store it with its position, and pass that position
+///   to [`read_unapplied`](Self::read_unapplied).
+///
 /// # Rules
 /// A leader epoch has only one leader, and that leader only appends. So two logs that have the same
 /// epoch at some offset are equal up to that offset (KIP-101). These rules build on that property:

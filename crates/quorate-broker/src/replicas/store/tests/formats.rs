@@ -43,7 +43,7 @@ fn current_format() -> String {
     cluster.blocked.clear();
     cluster.history.clear();
     cluster.elect(&[A, B, C]);
-    cluster.latest(A);
+    cluster.read(A, Freshness::Latest, 1);
 
     let mut text = String::new();
     for (path, bytes) in cluster.node(A).files.files() {
