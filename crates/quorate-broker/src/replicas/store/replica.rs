@@ -14,7 +14,7 @@ use super::log::{FinishedSync, SegmentLog};
 use super::messages::{Body, Peer};
 use super::node::{StoreJob, StoreOutput};
 use super::requests::{Entry, Freshness, StoreError, StoreRequest, StoreResponse, Token};
-use super::round::{Caller, POLL_INTERVAL, Round};
+use super::round::{Caller, Round};
 use super::writers::user_data;
 use crate::replicas::log_reporter::LogDescription;
 use crate::replicas::{AssignedReplica, PartitionReplica, ReplicaLog, ReplicaRole};
@@ -25,6 +25,7 @@ const MAX_READ_BYTES: usize = 4 << 20;
 /// A retention frees whole segments, so they are a quarter of its size, but at least this large.
 const MIN_SEGMENT_BYTES: u64 = 4096;
 
+const SYNC_RETRY_DELAY: Duration = Duration::from_millis(200);
 const TRIM_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -74,6 +75,8 @@ pub(super) struct StoreReplica {
     /// The reads that need no confirmation, or have it.
     reads: Vec<PendingRead>,
     is_syncing: bool,
+    /// When to repeat a sync for which the process has lacked a descriptor.
+    sync_retry_at: Option<MonoTime>,
     is_salvaged: bool,
     retention_bytes: Option<u64>,
     next_trim: MonoTime,
@@ -87,6 +90,7 @@ impl StoreReplica {
             confirmations: Confirmations::default(),
             reads: Vec::new(),
             is_syncing: false,
+            sync_retry_at: None,
             is_salvaged,
             retention_bytes: None,
             next_trim: MonoTime::ZERO,
@@ -185,8 +189,11 @@ impl StoreReplica {
         match (input, &mut self.role) {
             (Input::Synced(result), _) => {
                 self.is_syncing = false;
-                let _ =
+                let result =
                     self.replica.complete_sync(|log| result.map(|sync| log.complete_sync(sync)));
+                if result.is_err() {
+                    self.delay_sync(round);
+                }
             }
 
             (Input::Request(request, StoreRequest::Write(id, data)), Role::Leader(leader)) => {
@@ -240,13 +247,39 @@ impl StoreReplica {
             return;
         }
 
+        if let Some(at) = self.sync_retry_at {
+            return self.retry_sync(at, round);
+        }
+
         match self.replica.call_log(SegmentLog::begin_sync) {
             Ok(Some(sync)) => {
                 self.is_syncing = true;
                 round.outputs.push(StoreOutput::Run(StoreJob::sync(round.partition, sync)));
             }
-            // The process may lack a descriptor.
-            Ok(None) | Err(_) => round.wake_at(round.now + POLL_INTERVAL * 10),
+            Ok(None) | Err(_) => self.delay_sync(round),
+        }
+    }
+
+    /// The process may lack a descriptor. Any other error has taken the replica offline.
+    fn delay_sync(&mut self, round: &mut Round) {
+        self.replica.log_mut().close_if_synced();
+        self.sync_retry_at = Some(round.now + SYNC_RETRY_DELAY);
+        round.wake_at(round.now + SYNC_RETRY_DELAY);
+    }
+
+    /// The whole retry runs in one job, so it holds no descriptor while it waits for a thread.
+    fn retry_sync(&mut self, at: MonoTime, round: &mut Round) {
+        if round.now < at {
+            return round.wake_at(at);
+        }
+        if !round.may_block() {
+            return;
+        }
+
+        self.sync_retry_at = None;
+        match self.replica.call_log(SegmentLog::sync) {
+            Ok(()) => round.wake_at(round.now),
+            Err(_) => self.delay_sync(round),
         }
     }
 

@@ -191,6 +191,12 @@ impl SegmentLog {
         }
     }
 
+    /// Closes the last segment if only the sync of the directory is missing. That sync needs a
+    /// descriptor, and the logs that wait for it could otherwise hold all descriptors for ever.
+    pub(super) fn close_if_synced(&mut self) {
+        self.unsynced.take_if(|file| file.is_synced(self.tail.bytes));
+    }
+
     /// Saves the next start the scan of the last segment. The summary is not synced, because a
     /// start without it is only slower.
     pub(super) fn write_summary(&mut self) -> io::Result<()> {

@@ -26,6 +26,11 @@ impl UnsyncedFile {
         UnsyncedFile { file, path, synced_bytes: Mutex::new(Some(bytes)) }
     }
 
+    /// Whether the first `bytes` need no further sync. The call waits for a running sync.
+    pub(super) fn is_synced(&self, bytes: u64) -> bool {
+        self.synced_bytes.lock().is_some_and(|synced_bytes| synced_bytes >= bytes)
+    }
+
     /// Makes at least the first `bytes` durable.
     pub(super) fn sync(&self, bytes: u64) -> io::Result<()> {
         let failure =
