@@ -561,7 +561,8 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     }
 
     /// Appends the empty entry that commits the entries of earlier epochs. Readers need those
-    /// entries on a full disk too, so the entry counts as a part of the tail (rule 10).
+    /// entries on a full disk too, so the entry needs no budget. It has only a few bytes, and a
+    /// broker that has started by releasing its ballast has no budget at all.
     #[cfg(feature = "store")]
     pub(super) fn append_empty(&mut self) -> Result<(), ErrorCode> {
         let isr = self.leader_isr(None)?;
@@ -570,9 +571,6 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         let offset = self.log.end();
         let end = entry_end(offset, 1)?;
         let entries = [LogEntry { offset, end, epoch: self.leader_epoch, data: Bytes::new() }];
-        if !self.directory.admit(Append::Tail, &entries) {
-            return Err(ErrorCode::KafkaStorageError);
-        }
         self.append_admitted(&isr, &entries)
     }
 
@@ -957,8 +955,12 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         // If the leader has committed more than this log has, it has an ISR without this replica.
         let is_needed = self.log.end() >= high_watermark;
         let fits = |entry: &&LogEntry| {
-            let commits_tail = self.log.synced_end().is_some() && entry.data.is_empty();
-            let is_tail = is_needed && (entry.epoch < self.leader_epoch || commits_tail);
+            // This is the entry of `append_empty`.
+            if is_needed && self.log.synced_end().is_some() && entry.data.is_empty() {
+                return true;
+            }
+
+            let is_tail = is_needed && entry.epoch < self.leader_epoch;
             let append = if is_tail { Append::Tail } else { Append::Entries };
             self.directory.admit(append, std::slice::from_ref(entry))
         };
