@@ -254,13 +254,22 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             _ => "an operator or unclean.leader.election.enable has forced an election",
         };
 
+        let of_last_leader = recovery.last_leader().and_then(|last| recovery.candidate_log(last));
+        let logs = recovery.candidate_log(leader).zip(of_last_leader);
+        let has_all = logs.is_some_and(|(log, last)| log.contains(last) == Some(true));
+        let consequence = if has_all && recovery.is_last_leader_intact() {
+            "it has all that the last leader has synced, so a crash alone has lost nothing"
+        } else {
+            "acknowledged records that it lacks are lost"
+        };
+
         let topic = proposal.image().topics().by_id(id.topic).map_or("", |topic| topic.name());
         tracing::warn!(
             target: "quorate.brokers",
             event = "unclean_election",
             broker = leader.0,
             "unclean election of {topic}-{}: broker {leader} leads, because {reason} ({}); \
-             acknowledged records that it lacks are lost",
+             {consequence}",
             id.index,
             describe_replicas(recovery)
         );

@@ -4,10 +4,10 @@ use std::fmt::Display;
 use std::io;
 use std::time::Duration;
 
-use quorate_metadata::MetadataImage;
+use quorate_metadata::{MetadataImage, PartitionId, Topic};
 use tokio::time::sleep;
 
-use super::{Route, RouteError, Routes};
+use super::{Route, RouteError, Routes, served_topic};
 #[cfg(feature = "store")]
 use crate::store::StoreError;
 
@@ -59,21 +59,78 @@ impl Routes {
     /// only that partition recognizes a retry. A shard is chosen anew, as its workers require.
     ///
     /// # Errors
-    /// As [`owner_of_hash`](Self::owner_of_hash). [`RouteError::UnknownTopic`] also if a replicated
-    /// topic is replaced by another one of the same name.
+    /// As [`owner_of_hash`](Self::owner_of_hash), and as [`call_partition`](Self::call_partition)
+    /// for a replicated topic.
     pub async fn call<T, F: Future<Output = Result<T, Retry>>>(
         &self,
         topic: &str,
         hash: u64,
-        mut send: impl FnMut(Route) -> F,
+        send: impl FnMut(Route) -> F,
     ) -> Result<T, RouteError> {
-        let mut route = self.owner_of_hash(topic, hash).await?;
-        let first = route.partition();
-        let is_replicated =
-            self.images.borrow().topics().by_id(first.topic).is_none_or(|it| !it.is_single_owner());
+        let first = self.owner_of_hash(topic, hash).await?.partition();
+        let is_sharded =
+            self.image().topics().by_id(first.topic).is_some_and(Topic::is_single_owner);
+        if is_sharded {
+            self.call_with(|| self.owner_of_hash(topic, hash), send).await
+        } else {
+            self.call_partition(first, send).await
+        }
+    }
 
+    /// Like [`call`](Self::call), for a partition that you already know, such as that of the last
+    /// entry that you have read. Another topic with the same name never receives the call.
+    ///
+    /// # Errors
+    /// [`RouteError::DeletedTopic`], and as [`owner`](Self::owner).
+    pub async fn call_partition<T, F: Future<Output = Result<T, Retry>>>(
+        &self,
+        partition: PartitionId,
+        send: impl FnMut(Route) -> F,
+    ) -> Result<T, RouteError> {
+        self.call_with(|| self.owner_by_id(partition), send).await
+    }
+
+    async fn owner_by_id(&self, partition: PartitionId) -> Result<Route, RouteError> {
+        let deleted = RouteError::DeletedTopic { id: partition.topic };
+        let name_in =
+            |image: MetadataImage| Some(image.topics().by_id(partition.topic)?.name().clone());
+
+        // This router's image may be older than the topic.
+        let name = match name_in(self.image()) {
+            Some(name) => name,
+            None => name_in(self.read_committed_image().await?).ok_or(deleted.clone())?,
+        };
+        loop {
+            match self.owner(&name, partition.index).await {
+                Ok(route) if route.topic_id == partition.topic => return Ok(route),
+                Err(error @ (RouteError::Stopped | RouteError::NoAddress { .. })) => {
+                    return Err(error);
+                }
+                Ok(_) | Err(_) => {}
+            }
+
+            // The name may still belong to an earlier topic in this router's image.
+            let committed = self.read_committed_image().await?;
+            let topic =
+                served_topic(&committed, &name).filter(|topic| topic.id() == partition.topic);
+            if topic.ok_or(deleted.clone())?.partition(partition.index).is_none() {
+                let topic = name.to_string();
+                return Err(RouteError::UnknownPartition { topic, index: partition.index });
+            }
+        }
+    }
+
+    async fn call_with<T, F: Future<Output = Result<T, Retry>>, R>(
+        &self,
+        find_route: impl Fn() -> R,
+        mut send: impl FnMut(Route) -> F,
+    ) -> Result<T, RouteError>
+    where
+        R: Future<Output = Result<Route, RouteError>>,
+    {
         let mut last_failure = String::new();
         loop {
+            let route = find_route().await?;
             let failure = tokio::select! {
                 biased;
                 result = send(route.clone()) => match result {
@@ -83,23 +140,13 @@ impl Routes {
                 () = self.moved(&route) => "it does not serve the partition any more".to_owned(),
                 () = sleep(ATTEMPT_TIMEOUT) => format!("no response in {ATTEMPT_TIMEOUT:?}"),
             };
+
             if failure != last_failure {
-                tracing::info!(
-                    "retrying {topic}-{} after node {}: {failure}",
-                    route.index,
-                    route.node
-                );
+                let Route { topic, index, node, .. } = &route;
+                tracing::info!("retrying {topic}-{index} after node {node}: {failure}");
                 last_failure = failure;
             }
             self.wait_before_retry(&route).await;
-
-            route = match is_replicated {
-                true => self.owner(topic, first.index).await?,
-                false => self.owner_of_hash(topic, hash).await?,
-            };
-            if is_replicated && route.topic_id != first.topic {
-                return Err(RouteError::UnknownTopic { topic: topic.to_owned() });
-            }
         }
     }
 

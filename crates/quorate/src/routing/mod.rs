@@ -117,6 +117,14 @@ pub enum RouteError {
         /// The topic.
         topic: String,
     },
+    /// No topic has this id any more. Another topic may have taken its name.
+    #[error(
+        "the topic with the id {id} has been deleted; a new topic of its name has other entries"
+    )]
+    DeletedTopic {
+        /// The id of the topic.
+        id: TopicId,
+    },
     /// The topic has fewer shards or partitions.
     #[error("the topic {topic} has no partition {index}")]
     UnknownPartition {

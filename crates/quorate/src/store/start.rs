@@ -193,10 +193,12 @@ fn peer_tls(spec: &BrokerSpec) -> Result<Option<ClientTls>, StartError> {
     let Some(tls) = candidates.into_iter().flatten().find(|tls| tls.has_key()) else {
         return Ok(None);
     };
-    tls.peer_listener().map_err(|error| {
-        StartError::invalid_config(format!("the node cannot accept the other nodes: {error}"))
-    })?;
-    Ok(Some(tls.clone()))
+    match tls.peer_listener().err() {
+        Some(error) => Err(StartError::invalid_config(format!(
+            "the node cannot accept the other nodes: {error}"
+        ))),
+        None => Ok(Some(tls.clone())),
+    }
 }
 
 /// With the files of another storage, the node would pass for one whose replicas are empty.

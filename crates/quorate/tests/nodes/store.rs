@@ -11,10 +11,11 @@ use quorate::metadata::{AclOperation, PartitionId, ResourceType};
 use quorate::protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate::protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
 use quorate::protocol::messages::delete_acls::DeleteAclsFilter;
+use quorate::protocol::messages::delete_topics::DeleteTopicState;
 use quorate::protocol::messages::{
-    CreatePartitionsRequest, CreateTopicsRequest, DeleteAclsRequest,
+    CreatePartitionsRequest, CreateTopicsRequest, DeleteAclsRequest, DeleteTopicsRequest,
 };
-use quorate::routing::{Retry, Routes};
+use quorate::routing::{Retry, RouteError, Routes};
 use quorate::store::{
     Freshness, MAX_ENTRY_BYTES, PEERS_LABEL, Store, StoreConfig, StoreError, WriteIds,
 };
@@ -345,12 +346,34 @@ async fn a_call_leaves_a_frozen_leader_and_keeps_its_partition_when_the_topic_gr
             assignments: None,
             ..Default::default()
         };
-        let request = CreatePartitionsRequest { topics: vec![topic], ..Default::default() };
-        site.client.send_to_controller(&request).await.unwrap();
+        let topics = vec![topic];
+        let request = CreatePartitionsRequest { topics, timeout_ms: 30_000, ..Default::default() };
+        let response = site.client.send_to_controller(&request).await.unwrap();
+        assert_eq!(response.results[0].error_message, None);
         first.shutdown().await.unwrap();
     };
 
     let route = tokio::join!(call, changes).0.unwrap();
     assert_eq!((route.node, route.partition(), route.partition_count), (NodeId(12), partition, 2));
     assert_eq!(frozen_attempts.into_inner(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_consumer_does_not_continue_in_a_new_topic_of_the_same_name() {
+    let site = Site::start().await;
+    let _node = site.start_node(11, None).await;
+    let (routes, old) = site.create_topic(&[11]).await;
+    let find = |partition| routes.call_partition(partition, async |route| Ok(route.partition()));
+    assert_eq!(find(old).await, Ok(old));
+    let beyond = find(PartitionId::new(old.topic, 1)).await;
+    assert_eq!(beyond, Err(RouteError::UnknownPartition { topic: "t".into(), index: 1 }));
+
+    let topic = DeleteTopicState { name: Some("t".into()), ..Default::default() };
+    let request =
+        DeleteTopicsRequest { topics: vec![topic], timeout_ms: 30_000, ..Default::default() };
+    site.client.send_to_controller(&request).await.unwrap();
+    let (_, new) = site.create_topic(&[11]).await;
+
+    assert_eq!(find(new).await, Ok(new));
+    assert_eq!(find(old).await, Err(RouteError::DeletedTopic { id: old.topic }));
 }

@@ -115,7 +115,10 @@ pub enum StoreError {
     },
     /// The token's write is not in the partition: a forced election has removed it, or the token
     /// belongs to another partition.
-    #[error("the token's write belongs to another partition, or a forced election has removed it")]
+    #[error(
+        "the token's write belongs to another partition or to a deleted topic, or a forced \
+         election has removed it"
+    )]
     UnknownToken,
 }
 
