@@ -104,10 +104,12 @@ impl StoreReplica {
         round: &mut Round,
     ) {
         if let Some(description) = &assigned.description {
+            // Deleted files leave an empty log, which must not pass for the loss of one batch.
+            let is_empty = self.replica.log().end() == Offset::ZERO;
             description.get_or_init(|| LogDescription {
                 // A salvaged log may lack committed entries that a replica which is down still has.
                 is_durable: !self.is_salvaged,
-                max_unsynced_entries: MAX_BATCH_WRITES as i32,
+                max_unsynced_entries: if is_empty { 0 } else { MAX_BATCH_WRITES as i32 },
                 ..self.replica.describe_log()
             });
         }
