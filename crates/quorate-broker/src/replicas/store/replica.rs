@@ -207,9 +207,11 @@ impl StoreReplica {
                 let read = PendingRead { caller, freshness, from, max_bytes };
                 match (freshness, role) {
                     (Freshness::Latest, Role::Leader(_)) => self.confirmations.add(read),
-                    // Only a confirmed leader knows that a write which it lacks is lost.
-                    (Freshness::After(token), Role::Leader(_))
-                        if self.replica.log().epoch_at(token.offset) != Some(token.epoch) =>
+                    // Only a confirmed leader knows that a write which it lacks is lost. It knows
+                    // nothing of later epochs, and a forced election does not stop its echoes.
+                    (Freshness::After(token), Role::Leader(leader))
+                        if token.epoch <= leader.epoch
+                            && self.replica.log().epoch_at(token.offset) != Some(token.epoch) =>
                     {
                         self.confirmations.add(read);
                     }
