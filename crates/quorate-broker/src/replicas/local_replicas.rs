@@ -565,13 +565,16 @@ impl LocalReplicas {
 
         // The storage may still be appending in an older epoch, so only this epoch's job counts.
         let log = assigned.description.as_ref().and_then(|description| description.get());
-        if replica.is_leaderless && replica.leader_epoch == assigned.leader_epoch {
-            self.log_reporter.insert(id, replica.leader_epoch, log);
-        }
-
+        let is_needed = replica.is_leaderless && replica.leader_epoch == assigned.leader_epoch;
         if assigned.closed.is_some() {
             let end = log.map(|log| log.last_epochs.first().map_or(Offset::ZERO, |last| last.end));
             self.compare_with_clean_stop(id, end);
+        }
+
+        // While the controller trusts a replica that has lost entries, it would take any log that
+        // contains this log for complete, and would not wait for the other replicas.
+        if is_needed && !self.incomplete.contains(&id) {
+            self.log_reporter.insert(id, assigned.leader_epoch, log);
         }
     }
 
@@ -862,6 +865,11 @@ impl LocalReplicas {
         if self.incomplete.contains(&id) && !self.is_trusted(&partition) {
             self.incomplete.remove(&id);
             self.closed.0.remove(&id);
+
+            // The log may be reported now, so the storage must describe it again.
+            if is_online && partition.leader.is_none() {
+                self.pending.assign(id, self.replicas[&id].is_open);
+            }
         }
         self.report_directory(id, named);
         if rebuild == RebuildStep::ReportIncomplete {
