@@ -5,6 +5,8 @@
 //! cargo run --profile simulation --example broker_simulation -- --seeds 1000
 //! ```
 //!
+//! With `--store`, the brokers run the core of `quorate::store` instead.
+//!
 //! To test your own replication, implement [`Replication`] for it as below.
 
 use std::process::ExitCode;
@@ -85,6 +87,9 @@ impl Replication for SimulatedReplicas {
 /// any.
 #[derive(Parser)]
 struct Args {
+    /// Run the core of `quorate::store` in place of the example broker.
+    #[arg(long)]
+    store: bool,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -114,9 +119,12 @@ struct Args {
     json: bool,
 }
 
+fn disaster_of(seed: u64) -> Disaster {
+    Disaster::ALL[seed as usize % Disaster::ALL.len()]
+}
+
 fn run_with_disaster(seed: u64, options: RunOptions) -> RunReport<DataStats> {
-    let disaster = Disaster::ALL[seed as usize % Disaster::ALL.len()];
-    data::run_with_disaster::<SimulatedReplicas>(seed, options, disaster)
+    data::run_with_disaster::<SimulatedReplicas>(seed, options, disaster_of(seed))
 }
 
 fn main() -> ExitCode {
@@ -135,10 +143,11 @@ fn main() -> ExitCode {
     let mut replaced = 0;
     let mut lost = data::LostWrites::default();
     for seed in args.seed..args.seed.saturating_add(args.seeds) {
-        let report = if args.disasters {
-            run_with_disaster(seed, options)
-        } else {
-            data::run::<SimulatedReplicas>(seed, options)
+        let report = match (args.store, args.disasters) {
+            (false, false) => data::run::<SimulatedReplicas>(seed, options),
+            (false, true) => run_with_disaster(seed, options),
+            (true, false) => data::run_store(seed, options),
+            (true, true) => data::run_store_with_disaster(seed, options, disaster_of(seed)),
         };
         histories += 1;
         violations += u64::from(report.violation.is_some());
@@ -154,7 +163,8 @@ fn main() -> ExitCode {
             println!("{}", report.json());
         } else if report.violation.is_some() {
             let disasters = if args.disasters { " --disasters" } else { "" };
-            println!("{report}\n  replay: {}{disasters}", report.replay_arguments());
+            let store = if args.store { " --store" } else { "" };
+            println!("{report}\n  replay: {}{disasters}{store}", report.replay_arguments());
         }
         if histories % 2000 == 0 {
             eprintln!("{histories} histories, {violations} violations");

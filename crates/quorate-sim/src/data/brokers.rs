@@ -14,7 +14,7 @@ use quorate_broker::replicas::{
 use quorate_kafka_node::broker::BrokerNode;
 use quorate_metadata::PartitionId;
 use quorate_storage::vfs::{Crash, MemVfs, Vfs};
-use quorate_types::{DiskSpace, IncarnationId, NodeId, Offset};
+use quorate_types::{DiskSpace, IncarnationId, NodeId, Offset, Rng};
 
 use super::Replication;
 use super::clients::PendingAppend;
@@ -73,6 +73,8 @@ pub(super) enum Measuring {
 #[derive(Clone, Copy)]
 pub(super) struct LogEnds {
     pub(super) end: Offset,
+    /// The same as `end`, unless the log syncs in the background.
+    synced_end: Offset,
     high_watermark: Offset,
 }
 
@@ -89,6 +91,8 @@ pub(super) struct DataProcess<R: Replication> {
     log_ends: BTreeMap<PartitionId, LogEnds>,
     /// Whether the simulator has failed one of its directories or replicas, or filled its disk.
     pub(super) has_storage_fault: bool,
+    /// Whether a failed sync may have dropped entries that its logs still count.
+    pub(super) has_failed_sync: bool,
     /// Whether one of its measurements was absent.
     pub(super) lacks_measurement: bool,
     is_woken: Arc<WakeFlag>,
@@ -103,7 +107,14 @@ pub(super) struct Fetcher {
 }
 
 #[derive(Default)]
-struct WakeFlag(AtomicBool);
+pub(super) struct WakeFlag(AtomicBool);
+
+impl WakeFlag {
+    /// Whether there was a wakeup since the last call.
+    pub(super) fn take(&self) -> bool {
+        self.0.swap(false, Ordering::Relaxed)
+    }
+}
 
 impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
@@ -128,6 +139,14 @@ impl<R: Replication> DataBroker<R> {
             copied_ends: BTreeMap::new(),
             moved: BTreeSet::new(),
             released_ends: BTreeMap::new(),
+        }
+    }
+
+    /// A power failure. With `page_bytes`, it also reorders the unsynced pages.
+    pub(super) fn crash_files(&self, page_bytes: Option<usize>, rng: &mut Rng) {
+        match page_bytes {
+            Some(page_bytes) => self.files.crash_with_reordered_pages(page_bytes, rng),
+            None => self.files.crash(Crash::Torn(rng)),
         }
     }
 
@@ -161,7 +180,8 @@ impl<R: Replication> DataBroker<R> {
 }
 
 fn check_reopened_log(name: &str, closed: LogEnds, found: LogEnds, was_clean: bool) -> CheckResult {
-    if found.end < closed.end {
+    let durable_end = if was_clean { closed.end } else { closed.synced_end };
+    if found.end < durable_end {
         let (invariant, method) = if was_clean {
             ("a clean stop loses no entry", "close")
         } else {
@@ -169,7 +189,7 @@ fn check_reopened_log(name: &str, closed: LogEnds, found: LogEnds, was_clean: bo
         };
         let detail = format!(
             "{name} ended at {}, and now ends at {}; `{method}` must sync the log and its directory",
-            closed.end, found.end
+            durable_end, found.end
         );
         return Err(InvariantViolation::new(invariant, detail));
     }
@@ -195,7 +215,9 @@ fn check_copied_log(name: &str, copied: Offset, found: Offset) -> CheckResult {
 }
 
 fn has_role(replica: &PartitionReplica<impl ReplicaLog>) -> bool {
-    replica.leader_isr(None).is_ok() || replica.fetch_request().is_some()
+    // A follower has no request while it syncs, and may truncate right afterwards.
+    let is_syncing = replica.log().synced_end().is_some_and(|synced| synced < replica.log().end());
+    replica.leader_isr(None).is_ok() || replica.fetch_request().is_some() || is_syncing
 }
 
 /// The node of a running broker, and the id of its process.
@@ -236,7 +258,7 @@ impl<R: Replication> DataSimulation<R> {
     }
 
     /// Keeps the logs of a process that has ended, which a later election may ignore.
-    fn remember_logs(&mut self, broker: NodeId) {
+    pub(super) fn remember_logs(&mut self, broker: NodeId) {
         for id in self.partitions.clone() {
             if let Some(Ok(log)) = self.read_log(broker, id) {
                 self.invariants.remember_log(id, &log);
@@ -247,6 +269,9 @@ impl<R: Replication> DataSimulation<R> {
     fn replace_process(&mut self, id: NodeId) {
         self.remember_logs(id);
         let last_ends = self.log_ends(id);
+        if let Some(this) = self.as_store() {
+            this.stop_store(id);
+        }
         let Some(broker) = self.brokers.get_mut(&id) else {
             return;
         };
@@ -274,7 +299,7 @@ impl<R: Replication> DataSimulation<R> {
         // The power may fail right after a stop, also after one that the broker has marked as
         // clean.
         if broker.process.take().is_some() && self.nodes.rng.one_in(3) {
-            broker.files.crash(Crash::Torn(&mut self.nodes.rng));
+            broker.crash_files(self.store.page_bytes, &mut self.nodes.rng);
             self.nodes.note(Some(id), || "loses unsynced records");
         }
         let Some((node, pid)) = broker_node(&mut self.nodes, id) else {
@@ -297,10 +322,14 @@ impl<R: Replication> DataSimulation<R> {
             has_recovered: false,
             log_ends: BTreeMap::new(),
             has_storage_fault: false,
+            has_failed_sync: false,
             lacks_measurement: false,
             is_woken,
         });
 
+        if let Some(this) = self.as_store() {
+            return this.start_store(id);
+        }
         let leaders: Vec<_> = self.brokers.keys().copied().filter(|other| *other != id).collect();
         for leader in leaders {
             let pause = self.pause();
@@ -313,7 +342,7 @@ impl<R: Replication> DataSimulation<R> {
         for index in 0..self.brokers.len() {
             let id = self.broker_id(index);
             let process = self.process(id);
-            if process.is_some_and(|process| process.is_woken.0.swap(false, Ordering::Relaxed)) {
+            if process.is_some_and(|process| process.is_woken.take()) {
                 self.nodes.drive(id)?;
             }
             self.start_job(id);
@@ -428,7 +457,9 @@ impl<R: Replication> DataSimulation<R> {
         let ends = self.partitions.clone().into_iter().filter_map(|id| {
             let storage = &mut self.process(broker)?.storage;
             R::with_replica(storage, id, |replica| {
-                (id, LogEnds { end: replica.log().end(), high_watermark: replica.high_watermark() })
+                let end = replica.log().end();
+                let synced_end = replica.log().synced_end().unwrap_or(end);
+                (id, LogEnds { end, synced_end, high_watermark: replica.high_watermark() })
             })
         });
         ends.collect()

@@ -36,6 +36,13 @@ pub(super) struct Producer {
     pub(super) is_paused: bool,
 }
 
+impl Producer {
+    /// Stops the retries of a write.
+    pub(super) fn give_up(&mut self, write: ClientWrite) {
+        self.writes.retain(|sent| *sent != write);
+    }
+}
+
 /// A write that waits for its response.
 pub(super) struct PendingAppend {
     producer: usize,
@@ -102,7 +109,9 @@ impl<R: Replication> DataSimulation<R> {
         }
 
         if producer.writes.is_empty() {
-            for _ in 0..IN_FLIGHT_COUNTS[self.nodes.rng.index(IN_FLIGHT_COUNTS.len())] {
+            // A writer of a store has one write in flight.
+            let count = IN_FLIGHT_COUNTS[self.nodes.rng.index(IN_FLIGHT_COUNTS.len())];
+            for _ in 0..if self.store_cast.is_some() { 1 } else { count } {
                 producer.writes.push(producer.next_write);
                 producer.next_write.sequence += 1;
             }
@@ -143,6 +152,10 @@ impl<R: Replication> DataSimulation<R> {
         to: NodeId,
         write: ClientWrite,
     ) {
+        if let Some(this) = self.as_store() {
+            return this.write_to_store(producer, turn, to, write);
+        }
+
         let id = self.producers[producer].partition;
         let Some(process) = self.brokers.get_mut(&to).and_then(|broker| broker.process.as_mut())
         else {
@@ -192,7 +205,7 @@ impl<R: Replication> DataSimulation<R> {
         Ok(())
     }
 
-    fn respond_to_producer(
+    pub(super) fn respond_to_producer(
         &mut self,
         index: usize,
         turn: u64,
@@ -220,6 +233,11 @@ impl<R: Replication> DataSimulation<R> {
         self.schedule(pause, DataEvent::Consume);
 
         let id = self.partitions[self.nodes.rng.index(self.partitions.len())];
+        if let Some(this) = self.as_store() {
+            this.read_from_store(id);
+            return Ok(());
+        }
+
         let Some(broker) = self.find_leader(id) else {
             return Ok(());
         };

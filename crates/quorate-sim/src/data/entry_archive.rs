@@ -27,6 +27,29 @@ impl EntryArchive {
         self.add(previous, &log.read(offset, 1).unwrap_or_default());
     }
 
+    /// Stores and returns the entries at the end of `log` that are not known yet. Each entry must
+    /// have one offset.
+    pub(super) fn add_new_entries(&mut self, log: &impl ReplicaLog) -> Vec<LogEntry> {
+        let is_known = |offset: Offset| {
+            let known = log.epoch_at(offset).and_then(|epoch| self.epochs.get(&epoch));
+            known.is_some_and(|(_, entries)| entries.end() > offset)
+        };
+        let mut first = log.end();
+        while first > log.start().offset && !is_known(first - 1) {
+            first = first - 1;
+        }
+
+        let offsets = (first.0..log.end().0).map(Offset);
+        offsets.clone().for_each(|offset| self.on_append(log, offset));
+        offsets.flat_map(|offset| log.read(offset, 1).unwrap_or_default()).collect()
+    }
+
+    /// The entry that the leader of `epoch` has appended at `offset`.
+    pub(super) fn get(&self, epoch: LeaderEpoch, offset: Offset) -> Option<&LogEntry> {
+        let (_, entries) = self.epochs.get(&epoch)?;
+        entries.get(entries.binary_search_by_key(&offset, |entry| entry.offset).ok()?)
+    }
+
     /// The entries of `log`, together with those that it was allowed to remove.
     ///
     /// # Errors

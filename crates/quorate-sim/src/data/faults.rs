@@ -6,7 +6,6 @@ use quorate_kafka_node::startup::take_previous_broker_epoch;
 use quorate_metadata::Partition;
 use quorate_protocol::messages::ElectLeadersRequest;
 use quorate_protocol::messages::elect_leaders::TopicPartitions;
-use quorate_storage::vfs::Crash;
 use quorate_types::{DirectoryId, NodeId};
 
 use super::Replication;
@@ -239,11 +238,14 @@ impl<R: Replication> DataSimulation<R> {
     pub(super) fn repair_storage(&mut self) -> CheckResult {
         self.has_faults = false;
         self.is_expansion_hidden = false;
-        for (id, broker) in &mut self.brokers {
+        for broker in self.brokers.values_mut() {
             broker.job_slowdown = 1;
             broker.make_room();
             broker.measuring = Measuring::Works;
+        }
+        self.if_store(DataSimulation::end_store_faults)?;
 
+        for (id, broker) in &self.brokers {
             // A process whose first measurement was absent makes no other one.
             let was_absent =
                 broker.process.as_ref().is_some_and(|process| process.lacks_measurement);
@@ -276,7 +278,7 @@ impl<R: Replication> DataSimulation<R> {
     pub(super) fn lose_unsynced_records(&mut self, id: NodeId) {
         self.update_processes();
         if let Some(broker) = self.brokers.get(&id) {
-            broker.files.crash(Crash::Torn(&mut self.nodes.rng));
+            broker.crash_files(self.store.page_bytes, &mut self.nodes.rng);
         }
     }
 
@@ -314,6 +316,9 @@ impl<R: Replication> DataSimulation<R> {
 
         if self.nodes.rng.one_in(2) {
             let partition = self.partitions[self.nodes.rng.index(self.partitions.len())];
+            if let Some(this) = self.as_store() {
+                return this.damage_replica(id, partition);
+            }
             if let Some((node, _)) = broker_node(&mut self.nodes, id) {
                 // Only the broker knows which directory has the replica.
                 for directory in node.broker().replicas().directories() {

@@ -145,6 +145,23 @@ impl DataInvariants {
         self.partitions.get(&id).is_some_and(|history| !history.losses.pending.is_empty())
     }
 
+    pub(super) fn losses(&self, id: PartitionId) -> Option<&Losses> {
+        self.partitions.get(&id).map(|history| &history.losses)
+    }
+
+    /// Whether the controller may elect the replica of this process without looking at its log.
+    pub(super) fn is_electable(
+        &self,
+        id: PartitionId,
+        broker: NodeId,
+        process: IncarnationId,
+    ) -> bool {
+        // A process after a crash is in the ISR only until the controller learns of it.
+        let history = self.partitions.get(&id);
+        self.registrations.get(&broker) == Some(&process)
+            && history.is_some_and(|history| history.must_be_complete(broker, self.settings))
+    }
+
     pub(super) fn is_leaderless(&self, id: PartitionId) -> bool {
         self.partitions.get(&id).is_some_and(|history| history.state.leader.is_none())
     }
@@ -183,6 +200,11 @@ impl DataInvariants {
                 history.replaced.insert(broker);
             }
         }
+    }
+
+    /// A store will discard the replica's entries.
+    pub(super) fn on_replica_damaged(&mut self, id: PartitionId, broker: NodeId) {
+        self.partitions.entry(id).or_default().erased.insert(broker);
     }
 
     /// A replica that begins outside the ISR lacks the log, as one does after an unclean stop.
@@ -395,6 +417,17 @@ impl DataInvariants {
         Ok(history.committed.len() > known)
     }
 
+    /// A replica of a store has shown a write to a reader.
+    pub(super) fn on_read(
+        &mut self,
+        id: PartitionId,
+        broker: NodeId,
+        write: LoggedWrite,
+    ) -> CheckResult {
+        self.consumed += 1;
+        self.partitions.entry(id).or_default().add_committed(id, broker, write)
+    }
+
     pub(super) fn check_logs(&self, id: PartitionId, logs: &[LogContents]) -> CheckResult {
         let longest_log = logs.iter().max_by_key(|log| log.entries.len());
         let (Some(history), Some(longest_log)) = (self.partitions.get(&id), longest_log) else {
@@ -411,10 +444,7 @@ impl DataInvariants {
                 Cow::Owned(decode_log(self.format, id, log)?)
             };
 
-            // A process after a crash is in the ISR only until the controller learns of it.
-            let registered = self.registrations.get(&log.broker).copied();
-            let is_electable = registered == Some(log.incarnation)
-                && history.must_be_complete(log.broker, self.settings);
+            let is_electable = self.is_electable(id, log.broker, log.incarnation);
             if is_electable {
                 history.check_has_committed(id, log.broker, &writes)?;
             }

@@ -153,6 +153,19 @@ impl Losses {
         is_lost
     }
 
+    /// Whether a later leader has begun to serve without the entry that `epoch` has appended.
+    pub(super) fn has_erased(&self, offset: Offset, epoch: LeaderEpoch) -> bool {
+        self.completed.iter().any(|(election, log)| {
+            election.epoch > epoch && entry_at(log, offset).is_none_or(|entry| entry.epoch != epoch)
+        })
+    }
+
+    /// Whether an election after `epoch` has gone ahead without this broker.
+    pub(super) fn has_bypassed(&self, broker: NodeId, epoch: LeaderEpoch) -> bool {
+        let mut elections = self.completed.iter().map(|(election, _)| election);
+        elections.any(|election| election.epoch > epoch && election.skipped.contains(&broker))
+    }
+
     /// Whether two of these replicas continue the log of the last leader in different ways, so that
     /// only an operator may choose between them.
     pub(super) fn have_diverged(&self, replicas: &[NodeId], last_leader: Option<NodeId>) -> bool {

@@ -49,6 +49,23 @@
 //! [`run_with_manager`] adds your manager to the controllers, with your requests and your
 //! invariants.
 //!
+//! # The store
+//!
+//! [`run_store`] runs the core of `quorate::store` through the same faults and phases. Its syncs
+//! are delayed, its connections stall and break, and a power failure reorders its unsynced pages.
+//! Each writer has one write in flight, and duplicates arrive late. These invariants are added:
+//!
+//! - No write is stored twice or reordered, and a retry gets the same token.
+//! - A write is in no log if all its attempts were refused as having no effect.
+//! - An entry that is acknowledged or read is synced on its leader and on each electable replica.
+//! - A `Latest` read sees each write that any client has seen before, also at a deposed leader.
+//! - An `After` read on any replica sees the write of its token, and the writes before it.
+//! - Each request gets exactly one response, and each replica serves reads after the faults.
+//! - A damaged replica is rebuilt without a restart when another replica leads.
+//!
+//! The promises about tokens and reads end for a write that an election has [lost](LostWrites). A
+//! leader without which an election was forced may also serve stale reads.
+//!
 //! # The duties of the storage
 //!
 //! Random faults rarely show a mistake such as a quarantine that deletes. So each run begins with a
@@ -83,6 +100,7 @@ mod run;
 mod settings;
 mod simulation;
 mod storage_duties;
+mod store;
 mod trimming;
 
 pub use self::disasters::Disaster;
@@ -90,3 +108,4 @@ pub use self::losses::LostWrites;
 pub use self::manager_workload::ManagerWorkload;
 pub use self::replication::{ClientWrite, Replication};
 pub use self::run::{DataStats, run, run_with_disaster, run_with_manager};
+pub use self::store::{run_store, run_store_with_disaster};

@@ -46,6 +46,8 @@ pub struct DataStats {
     pub snapshots: u64,
     /// With the repair: the number of replicas that have been replaced.
     pub replaced_replicas: u64,
+    /// With `quorate::store`: how often a failed replica was rebuilt without a restart.
+    pub rebuilt_replicas: u64,
     /// The acknowledged writes that no election could have kept.
     pub lost: LostWrites,
 }
@@ -97,6 +99,16 @@ fn run_seed<R: Replication>(
     disaster: Option<Disaster>,
 ) -> RunReport<DataStats> {
     let run = Run { seed, options };
+    run.drive(new_simulation::<R>(run, controller, workload, disaster))
+}
+
+pub(super) fn new_simulation<R: Replication>(
+    run: Run,
+    controller: ControllerConfig,
+    workload: Option<Box<dyn AnyWorkload>>,
+    disaster: Option<Disaster>,
+) -> DataSimulation<R> {
+    let Run { seed, options } = run;
     let mut rng = Rng::new(seed);
     let has_repair = options.has_repair && workload.is_none() && disaster.is_none();
     let broker_count = if has_repair { repair::BROKER_COUNT } else { 3 };
@@ -122,7 +134,7 @@ fn run_seed<R: Replication>(
     simulation.workload = workload;
     simulation.disaster = disaster;
     simulation.has_repair = has_repair;
-    run.drive(simulation)
+    simulation
 }
 
 fn random_spec(rng: &mut Rng, broker_count: usize) -> ClusterSpec {
@@ -231,7 +243,7 @@ impl<R: Replication> Workload for DataSimulation<R> {
             }
             self.compare_replicas()?;
         }
-        Ok(())
+        self.if_store(DataSimulation::wait_for_responses)
     }
 
     fn into_stats(self) -> (Simulation<KafkaCluster>, DataStats) {
@@ -243,6 +255,7 @@ impl<R: Replication> Workload for DataSimulation<R> {
             forced_elections: self.invariants.forced_elections,
             snapshots: self.snapshots,
             replaced_replicas: self.replaced_replicas,
+            rebuilt_replicas: self.store.rebuilt_replicas,
             lost: self.invariants.lost_writes(),
         };
         (self.nodes, stats)
@@ -286,6 +299,9 @@ impl<R: Replication> Workload for DataSimulation<R> {
         self.has_faults = true;
         self.check_all_logs()?;
         self.inject_manager_fault();
+        if let Some(this) = self.as_store() {
+            this.damage_replica_at_random();
+        }
         if self.has_repair {
             self.inject_repair_event()?;
         }
@@ -317,6 +333,7 @@ impl<R: Replication> DataSimulation<R> {
         self.producers.iter_mut().for_each(|producer| producer.is_paused = true);
         self.wait_until("all replicas are in sync after the faults", Self::is_in_sync)?;
         self.check_all_logs()?;
+        self.if_store(DataSimulation::wait_until_readable)?;
         self.check_all_states()
     }
 
@@ -371,6 +388,9 @@ impl<R: Replication> DataSimulation<R> {
             topic_config("min.insync.replicas", settings.min_isr),
             topic_config("unclean.leader.election.enable", settings.allows_unclean_election),
         ];
+        if let Some(bytes) = self.store.retention_bytes {
+            request.topics[0].configs.push(topic_config("retention.bytes", bytes));
+        }
 
         self.wait_until("a topic can be created", |this| {
             if this.image().brokers().filter(|broker| broker.is_active()).count()

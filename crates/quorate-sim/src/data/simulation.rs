@@ -18,6 +18,7 @@ use super::entry_archive::EntryArchive;
 use super::invariants::{DataInvariants, LogContents, WriteFormat};
 use super::manager_workload::AnyWorkload;
 use super::settings::DurabilitySettings;
+use super::store::{Store, StoreEvent, StoreState};
 use super::trimming::SnapshotTransfer;
 use super::{ClientWrite, Disaster, Replication};
 use crate::kafka::KafkaCluster;
@@ -62,7 +63,11 @@ pub(super) enum DataEvent {
     CheckLogs,
     CallManager,
     RetryManagerCall(CallManagerRequest),
+    Store(StoreEvent),
 }
+
+/// The identity function, which exists only if `R` is [`Store`].
+type StoreCast<R> = fn(&mut DataSimulation<R>) -> &mut DataSimulation<Store>;
 
 pub(super) struct DataSimulation<R: Replication> {
     pub(super) nodes: Simulation<KafkaCluster>,
@@ -99,6 +104,8 @@ pub(super) struct DataSimulation<R: Replication> {
     checked_end: Offset,
     pub(super) queue: BTreeMap<(MonoTime, u64), DataEvent>,
     pub(super) event_count: u64,
+    pub(super) store: StoreState,
+    pub(super) store_cast: Option<StoreCast<R>>,
 }
 
 impl<R: Replication> DataSimulation<R> {
@@ -134,8 +141,23 @@ impl<R: Replication> DataSimulation<R> {
             checked_end: Offset::ZERO,
             queue: BTreeMap::new(),
             event_count: 0,
+            store: StoreState::default(),
+            store_cast: None,
             nodes,
         }
+    }
+
+    /// This simulation, if it runs `quorate::store`.
+    pub(super) fn as_store(&mut self) -> Option<&mut DataSimulation<Store>> {
+        self.store_cast.map(|cast| cast(self))
+    }
+
+    /// Runs a step that only a run with `quorate::store` has.
+    pub(super) fn if_store(
+        &mut self,
+        step: impl FnOnce(&mut DataSimulation<Store>) -> CheckResult,
+    ) -> CheckResult {
+        self.as_store().map_or(Ok(()), step)
     }
 
     /// The committed metadata.
@@ -179,6 +201,7 @@ impl<R: Replication> DataSimulation<R> {
 
         self.check_directories()?;
         self.serve_nodes()?;
+        self.if_store(DataSimulation::serve_stores)?;
         self.complete_produces()
     }
 
@@ -231,6 +254,7 @@ impl<R: Replication> DataSimulation<R> {
             DataEvent::SnapshotArrives(transfer) => self.continue_transfer(transfer),
             DataEvent::CallManager => return self.call_manager(),
             DataEvent::RetryManagerCall(message) => return self.nodes.send_to_controller(message),
+            DataEvent::Store(event) => return self.if_store(|this| this.handle_store_event(event)),
             DataEvent::CheckLogs => {
                 self.schedule(CHECK_INTERVAL, DataEvent::CheckLogs);
                 return self.check_all_logs();
@@ -245,7 +269,8 @@ impl<R: Replication> DataSimulation<R> {
 
     pub(super) fn check_logs(&mut self, id: PartitionId) -> CheckResult {
         let logs = self.read_logs(id)?;
-        self.invariants.check_logs(id, &logs)
+        self.invariants.check_logs(id, &logs)?;
+        self.if_store(|this| this.check_store_logs(id, &logs))
     }
 
     /// The replicas of a partition that are open.
@@ -269,8 +294,9 @@ impl<R: Replication> DataSimulation<R> {
 
         let process = self.brokers.get_mut(&broker)?.process.as_mut()?;
         let archive = self.archives.entry(id).or_default();
-        R::with_replica(&mut process.storage, id, |replica| {
+        let log = R::with_replica(&mut process.storage, id, |replica| {
             LogContents::read(id, broker, process.incarnation, replica, archive)
-        })
+        });
+        log.filter(|log| log.is_ok() || !process.has_failed_sync)
     }
 }

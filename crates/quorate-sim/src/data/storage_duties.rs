@@ -71,6 +71,7 @@ fn assigns_roles<R: Replication>() -> Outcome {
     let mut broker = Broker::<R>::start()?;
     let id = partition(0);
     let written = broker.create(id, FIRST, 3)?;
+    broker.finish_background_sync(id);
 
     for isr in [FOLLOWING, FOLLOWING, IDLE, LEADING] {
         broker.assign(id, FIRST, isr)?;
@@ -557,7 +558,17 @@ impl<R: Replication> Broker<R> {
         })
     }
 
+    /// A log that syncs in the background neither commits nor fetches before its sync.
+    fn finish_background_sync(&mut self, id: PartitionId) {
+        R::with_replica(&mut self.storage, id, |replica| {
+            if replica.log().synced_end().is_some() {
+                let _ = replica.complete_sync(ReplicaLog::sync);
+            }
+        });
+    }
+
     fn checkpoint_and_trim(&mut self, id: PartitionId) {
+        self.finish_background_sync(id);
         R::apply(&mut self.storage, id);
         if let Some(end) = R::with_replica(&mut self.storage, id, |replica| replica.log().end()) {
             R::trim(&mut self.storage, id, end);

@@ -146,7 +146,12 @@ impl<R: Replication> DataSimulation<R> {
     }
 
     /// Runs `change`. While there are faults, the power fails at a sync of one in so many changes.
-    fn change_files(&mut self, id: NodeId, one_in: u64, change: impl FnOnce(&mut R::Storage)) {
+    pub(super) fn change_files(
+        &mut self,
+        id: NodeId,
+        one_in: u64,
+        change: impl FnOnce(&mut R::Storage),
+    ) {
         let files = self.brokers[&id].files.clone();
         let may_fail = self.has_faults && self.nodes.rng.one_in(one_in);
         if may_fail {

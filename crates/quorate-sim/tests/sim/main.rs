@@ -9,5 +9,6 @@ mod replay;
 mod seeds;
 #[cfg(feature = "shards")]
 mod shards;
+mod store;
 #[cfg(feature = "shards")]
 mod upgrades;

@@ -1,0 +1,180 @@
+//! Runs the core of `quorate::store` in the simulator with data.
+//!
+//! For other storages, the simulator itself appends, fetches and reads. A store does all that on
+//! its own, so here the simulator only takes the place of the store's driver. The faults, the
+//! phases and the invariants of the other runs stay the same.
+//!
+//! | Part | Job |
+//! |---|---|
+//! | [`driver`] | drives each node, and runs its jobs late |
+//! | [`connections`] | carries the frames between the nodes |
+//! | [`writes`], [`reads`] | send the requests, and check the responses |
+//! | [`faults`] | the faults that only a store meets |
+
+mod connections;
+mod driver;
+mod faults;
+mod reads;
+mod writes;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_broker::__private::store::{SegmentLog, StoreStorage, encode_write};
+use quorate_broker::replicas::{AppendedEntry, PartitionReplica};
+use quorate_controller::ControllerConfig;
+use quorate_metadata::PartitionId;
+use quorate_storage::vfs::Vfs;
+use quorate_types::{ErrorCode, MonoTime, NodeId, WallTime};
+
+use self::connections::{Connection, Direction};
+use self::driver::StoreProcess;
+use self::reads::Commits;
+use self::writes::{WriteHistory, decode_user_data, user_data, write_id};
+use super::run::new_simulation;
+use super::simulation::{DataEvent, DataSimulation};
+use super::{ClientWrite, DataStats, Disaster, Replication};
+use crate::kafka::driver::Run;
+use crate::kafka::{RunOptions, RunReport};
+use crate::violation::CheckResult;
+
+/// The bytes of an entry before the user's data.
+const WRITE_HEADER_BYTES: usize = 41;
+
+/// Stands for a leader's empty entry, because elections compare that entry like any other.
+const EMPTY_ENTRY: ClientWrite = ClientWrite { client: -1, sequence: 0 };
+
+/// Like [`run`](super::run), with the logs and the replication of `quorate::store`. The run also
+/// checks [the promises of the store](super#the-store).
+pub fn run_store(seed: u64, options: RunOptions) -> RunReport<DataStats> {
+    run_seed(seed, options, None)
+}
+
+/// Like [`run_with_disaster`](super::run_with_disaster), with `quorate::store`.
+pub fn run_store_with_disaster(
+    seed: u64,
+    options: RunOptions,
+    disaster: Disaster,
+) -> RunReport<DataStats> {
+    run_seed(seed, options, Some(disaster))
+}
+
+fn run_seed(seed: u64, options: RunOptions, disaster: Option<Disaster>) -> RunReport<DataStats> {
+    let run = Run { seed, options };
+    let mut simulation = new_simulation::<Store>(run, ControllerConfig::default(), None, disaster);
+    simulation.store_cast = Some(|simulation| simulation);
+    simulation.nodes.cluster.spec.storages.values_mut().for_each(StoreStorage::configure);
+
+    // A copy reads one segment at a time. The last phase of the repair has disks of a few
+    // kilobytes, and needs a copy that is slow by comparison.
+    let segment_sizes: &[u64] =
+        if simulation.has_repair { &[200, 400] } else { &[200, 1000, 5000, u64::MAX] };
+    let rng = &mut simulation.nodes.rng;
+    simulation.store.max_segment_bytes = segment_sizes[rng.index(segment_sizes.len())];
+    simulation.store.page_bytes = Some([8, 32, 128][rng.index(3)]);
+    simulation.store.retention_bytes = rng.one_in(4).then(|| [0, 1000, 10_000][rng.index(3)]);
+    run.drive(simulation)
+}
+
+/// Gives the shared checks and the duties of the storage access to a store's replicas.
+pub(super) struct Store;
+
+impl Replication for Store {
+    type Storage = StoreStorage;
+    type Log = SegmentLog;
+
+    // A store accepts gaps in a writer's sequence, so `writes` has its own check for duplicates.
+    const IS_IDEMPOTENT: bool = false;
+    const SYNCS_APPENDS: bool = true;
+
+    fn new_storage(files: Arc<dyn Vfs>) -> StoreStorage {
+        StoreStorage::new(files)
+    }
+
+    fn with_replica<T>(
+        storage: &mut StoreStorage,
+        partition: PartitionId,
+        action: impl FnOnce(&mut PartitionReplica<SegmentLog>) -> T,
+    ) -> Option<T> {
+        storage.replicas().with_replica(partition, action)
+    }
+
+    /// Only the duties of the storage append in this way. The producers send requests.
+    fn append(
+        storage: &mut StoreStorage,
+        partition: PartitionId,
+        write: ClientWrite,
+    ) -> Result<AppendedEntry, ErrorCode> {
+        let data = encode_write(write_id(write), WallTime(0), &user_data(write));
+        Self::with_replica(storage, partition, |replica| replica.append(data))
+            .unwrap_or(Err(ErrorCode::NotLeaderOrFollower))
+    }
+
+    fn decode(data: &Bytes) -> Option<ClientWrite> {
+        if data.is_empty() {
+            return Some(EMPTY_ENTRY);
+        }
+        decode_user_data(data.get(WRITE_HEADER_BYTES..)?)
+    }
+}
+
+/// What only a run with a store uses. The default has no effect on the other runs.
+#[derive(Default)]
+pub(super) struct StoreState {
+    /// The size of the pages that a power failure reorders.
+    pub(super) page_bytes: Option<usize>,
+    /// `retention.bytes` of the topic.
+    pub(super) retention_bytes: Option<u64>,
+    /// How often a process has replaced a failed replica.
+    pub(super) rebuilt_replicas: u64,
+    max_segment_bytes: u64,
+    processes: BTreeMap<NodeId, StoreProcess>,
+    connections: BTreeMap<u64, Connection>,
+    writes: BTreeMap<(PartitionId, i64, i32), WriteHistory>,
+    commits: BTreeMap<PartitionId, Commits>,
+    /// How often the simulator has damaged each replica.
+    damage_counts: BTreeMap<(NodeId, PartitionId), u32>,
+    last_number: u64,
+}
+
+impl StoreState {
+    /// Identifies a request, a job or a connection. No two processes share a number.
+    fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+}
+
+/// A future event of a store. It has no effect if its process or its connection has ended.
+pub(super) enum StoreEvent {
+    Drive { broker: NodeId, at: MonoTime },
+    JobRuns { broker: NodeId, job: u64 },
+    JobResultArrives { broker: NodeId, job: u64 },
+    Connect { follower: NodeId, leader: NodeId, attempt: u64 },
+    FrameArrives { connection: u64, direction: Direction },
+    Ping { connection: u64 },
+}
+
+impl DataSimulation<Store> {
+    fn schedule_store_event(&mut self, after: Duration, event: StoreEvent) {
+        self.schedule(after, DataEvent::Store(event));
+    }
+
+    pub(super) fn handle_store_event(&mut self, event: StoreEvent) -> CheckResult {
+        match event {
+            StoreEvent::Drive { broker, at } => return self.drive_store(broker, at),
+            StoreEvent::JobRuns { broker, job } => return self.run_store_job(broker, job),
+            StoreEvent::JobResultArrives { broker, job } => self.deliver_job_result(broker, job),
+            StoreEvent::Connect { follower, leader, attempt } => {
+                self.connect(follower, leader, attempt);
+            }
+            StoreEvent::FrameArrives { connection, direction } => {
+                return self.deliver_frame(connection, direction);
+            }
+            StoreEvent::Ping { connection } => self.ping(connection),
+        }
+        Ok(())
+    }
+}
