@@ -261,9 +261,11 @@ impl<'a> UncleanRecovery<'a> {
     /// Whether the election of `winner` is proven to lose no committed record, although that
     /// replica is in neither the ISR nor the ELR.
     pub fn is_lossless(self, winner: NodeId) -> bool {
-        // Without ELR, the last leader stays in the ISR even if a crash has cut its log.
+        // Without ELR, the last leader stays in the ISR even if a crash has cut its log. A durable
+        // log survives a crash, but an empty log may be what a deletion of its files has left.
         let has_elr = self.active.image.features().is_elr_enabled();
-        self.complete_replicas().any(|node| has_elr || self.is_durable(node))
+        let has_entries = |node| self.reported_log(node).and_then(LogEpochs::last_entry).is_some();
+        self.complete_replicas().any(|node| has_elr || (self.is_durable(node) && has_entries(node)))
             && self.contains_complete_replicas(winner)
     }
 
