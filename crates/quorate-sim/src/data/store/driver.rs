@@ -265,8 +265,11 @@ impl DataSimulation<Store> {
                 return Ok(());
             };
             let archive = self.archives.entry(id).or_default();
+            let synced_end = self.store.synced_ends.entry((broker, id)).or_default();
             let Some((now, appended)) = process.replicas.with_replica(id, |replica| {
                 let log = replica.log();
+                *synced_end = log.end().min(*synced_end).max(log.synced_end().unwrap_or_default());
+
                 let is_offline = super::faults::is_offline(replica);
                 let high_watermark = replica.high_watermark();
                 let start = log.start().offset;

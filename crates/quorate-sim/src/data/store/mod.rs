@@ -27,7 +27,7 @@ use quorate_broker::replicas::{AppendedEntry, PartitionReplica};
 use quorate_controller::ControllerConfig;
 use quorate_metadata::PartitionId;
 use quorate_storage::vfs::Vfs;
-use quorate_types::{ErrorCode, MonoTime, NodeId, WallTime};
+use quorate_types::{ErrorCode, MonoTime, NodeId, Offset, WallTime};
 
 use self::connections::{Connection, Direction};
 use self::driver::StoreProcess;
@@ -136,6 +136,8 @@ pub(super) struct StoreState {
     commits: BTreeMap<PartitionId, Commits>,
     /// How often the simulator has damaged each replica.
     damage_counts: BTreeMap<(NodeId, PartitionId), u32>,
+    /// How far any process has synced each log. A process after a crash knows less.
+    synced_ends: BTreeMap<(NodeId, PartitionId), Offset>,
     last_number: u64,
 }
 

@@ -184,10 +184,9 @@ impl DataSimulation<Store> {
                 continue;
             }
 
-            let found = process.replicas.with_replica(id, |replica| {
-                (replica.log().epoch_at(offset), replica.log().synced_end())
-            });
-            if let Some((found, synced_end)) = found
+            let found = process.replicas.with_replica(id, |replica| replica.log().epoch_at(offset));
+            let synced_end = self.store.synced_ends.get(&(holder, id)).copied();
+            if let Some(found) = found
                 && (found != Some(epoch) || synced_end <= Some(offset))
             {
                 let detail = format!(
