@@ -836,13 +836,19 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         tracing::info!("{}: continuing at the leader's snapshot at {position}", self.name);
 
         self.high_watermark = self.high_watermark.min(position.offset);
-        self.call_log_or_fail(|log| {
+
+        // For the log of a store, one reset is the whole change. A full disk only delays that
+        // reset, and must not make the replica count as damaged.
+        let is_one_reset = self.log.synced_end().is_some()
+            && self.log.checkpoint().is_none()
+            && !self.log.has_position(position);
+        let install = |log: &mut L| {
             // Entries that the leader has too stay, unless lost entries may have compacted them.
             let keeps_entries = log.has_position(position) && !log.accepts_gaps();
 
             // After a crash, `new` can repair a log that is shorter than its checkpoint, but not a
             // log that contradicts it.
-            if !keeps_entries && log.end() >= position.offset {
+            if !keeps_entries && !is_one_reset && log.end() >= position.offset {
                 log.checked_reset(LogPosition::default())?;
             }
             store(log)?;
@@ -852,7 +858,8 @@ impl<L: ReplicaLog> PartitionReplica<L> {
                 log.checked_reset(position)?;
             }
             log.check_bounds(position.offset)
-        })?;
+        };
+        if is_one_reset { self.call_log(install) } else { self.call_log_or_fail(install) }?;
 
         self.high_watermark = position.offset;
         self.install_count += 1;
