@@ -68,9 +68,9 @@ fn run_seed(seed: u64, options: RunOptions, disaster: Option<Disaster>) -> RunRe
     simulation.nodes.cluster.spec.storages.values_mut().for_each(StoreStorage::configure);
 
     // A copy reads one segment at a time. The last phase of the repair has disks of a few
-    // kilobytes, and needs a copy that is slow by comparison.
+    // kilobytes, and needs a copy that is slow by comparison. Yet a copy must outrun the writers.
     let segment_sizes: &[u64] =
-        if simulation.has_repair { &[200, 400] } else { &[200, 1000, 5000, u64::MAX] };
+        if simulation.has_repair { &[600, 1000] } else { &[200, 1000, 5000, u64::MAX] };
     let rng = &mut simulation.nodes.rng;
     simulation.store.max_segment_bytes = segment_sizes[rng.index(segment_sizes.len())];
     simulation.store.page_bytes = Some([8, 32, 128][rng.index(3)]);

@@ -167,6 +167,8 @@ impl DataSimulation<Store> {
         let SentRead { broker, partition, freshness, from, .. } = read;
         let end = shown.last_key_value().map_or(Offset(i64::MAX), |(last, _)| *last + 1);
         let range = (from, LeaderEpoch(0))..(end, LeaderEpoch(0));
+        let is_bypassed =
+            read.led_epoch.is_some_and(|led| self.is_bypassed(broker, partition, led));
 
         for (&(offset, epoch), &(index, write)) in
             self.store.commits[&partition].by_offset.range(range)
@@ -176,7 +178,7 @@ impl DataSimulation<Store> {
             }
             let token = Token { partition, offset, epoch };
             let invariant = match freshness {
-                Freshness::Latest if !self.is_erased(token) && !self.is_bypassed(read) => LATEST,
+                Freshness::Latest if !self.is_erased(token) && !is_bypassed => LATEST,
                 Freshness::After(own) if own == token => AFTER,
                 Freshness::After(own) if offset < own.offset => {
                     if self.is_erased(own) || self.is_erased(token) {
@@ -220,11 +222,10 @@ impl DataSimulation<Store> {
         self.is_erased(token) || self.invariants.has_pending_election(token.partition)
     }
 
-    /// Whether an election was forced without the reader's leader. If that leader still reaches
-    /// its whole ISR, nothing can tell it of its successor.
-    fn is_bypassed(&self, read: SentRead) -> bool {
-        let losses = self.invariants.losses(read.partition).zip(read.led_epoch);
-        losses.is_some_and(|(losses, epoch)| losses.has_bypassed(read.broker, epoch))
+    /// Whether an election after `epoch` was forced without this broker. If such a leader still
+    /// reaches its whole ISR, nothing can tell it of its successor.
+    pub(super) fn is_bypassed(&self, broker: NodeId, id: PartitionId, epoch: LeaderEpoch) -> bool {
+        self.invariants.losses(id).is_some_and(|losses| losses.has_bypassed(broker, epoch))
     }
 
     /// The producers are paused, so a leader must commit its log without their help.

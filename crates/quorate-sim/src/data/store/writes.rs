@@ -175,12 +175,17 @@ impl DataSimulation<Store> {
     /// Checks an entry that `broker` has just acknowledged or shown to a reader.
     pub(super) fn check_synced(&self, broker: NodeId, token: Token) -> CheckResult {
         let Token { partition: id, offset, epoch } = token;
+
+        // The winner of a forced election was not in the ISR of the replicas that it has bypassed.
+        let known_epoch = self.led_epoch(broker, id).unwrap_or(epoch);
+        let is_bypassed = self.is_bypassed(broker, id, known_epoch);
+
         for (&holder, process) in &self.store.processes {
             let incarnation = self.brokers[&holder].process.as_ref().map(|own| own.incarnation);
             let is_electable =
                 incarnation.is_some_and(|own| self.invariants.is_electable(id, holder, own));
             let is_leader = holder == broker && self.led_epoch(broker, id).is_some();
-            if !is_electable && !is_leader {
+            if !is_leader && (is_bypassed || !is_electable) {
                 continue;
             }
 
