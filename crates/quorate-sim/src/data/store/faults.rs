@@ -55,6 +55,11 @@ impl DataSimulation<Store> {
         }
         self.nodes.note(Some(broker), || "fails a sync of records");
 
+        // A read that misses the dropped pages before the result arrives marks its log as damaged.
+        for &id in &self.partitions {
+            self.store.damage_counts.entry((broker, id)).or_default();
+        }
+
         let files = &self.brokers[&broker].files;
         files.fail_syncs(0, 1);
         let result = job.run();
