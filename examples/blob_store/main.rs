@@ -1,12 +1,10 @@
-//! A replicated blob store with its own protocol. `docs/replicated-store.md` explains how to run
-//! it, and `docs/manager.md` explains its manager.
+//! A replicated blob store on `quorate::store`. `docs/replicated-store.md` explains how to run it,
+//! and `docs/manager.md` explains its manager.
 
+pub(crate) mod client;
 mod control;
-pub(crate) mod log;
 mod node;
 pub(crate) mod protocol;
-pub(crate) mod router;
-mod storage;
 #[cfg(test)]
 mod tests;
 
@@ -16,17 +14,18 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
 use quorate::routing::Routes;
-use quorate::types::{NodeId, Offset, WallTime};
-use quorate::{BrokerSpec, ClientSecurity, ControllerSpec, ManagerClient, ObserverSpec, StartMode};
+use quorate::store::StoreConfig;
+use quorate::types::{Address, NodeId, Offset, WallTime};
+use quorate::{
+    BrokerSpec, ClientSecurity, ControllerSpec, HttpServer, ManagerClient, ObserverSpec, StartMode,
+};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
+use self::client::Client;
 use self::control::{BUCKETS, BucketRequest, Buckets, plugins};
-use self::protocol::Peers;
-use self::router::Router;
 
 const AUTHORITY_FILE: &str = "tls/ca.pem";
 
@@ -37,7 +36,7 @@ struct Args {
     #[arg(long, default_value = "127.0.0.1:7301,127.0.0.1:7302,127.0.0.1:7303")]
     controllers: String,
     /// A PEM file with the key and the certificate of this process, signed by tls/ca.pem. With it,
-    /// the controllers require certificates and enforce ACLs
+    /// the controllers and the data nodes require certificates from each other, and enforce ACLs
     #[arg(long)]
     key: Option<PathBuf>,
     #[command(subcommand)]
@@ -59,14 +58,14 @@ enum Command {
     Node {
         id: i32,
         directory: PathBuf,
+        /// The address for clients
         address: String,
         disk: String,
-        /// The bytes that the node may use, if it shares its disk with others
-        #[arg(long)]
-        capacity: Option<u64>,
         /// The node's rack. The replicas of a partition are spread over the racks
         #[arg(long)]
         rack: Option<String>,
+        #[command(flatten)]
+        options: StoreOptions,
     },
     /// Prints all buckets, and then their changes
     Watch,
@@ -74,6 +73,23 @@ enum Command {
     Client(ClientCommand),
     #[command(external_subcommand)]
     Quorate(#[allow(dead_code, reason = "quorate parses the arguments again")] Vec<String>),
+}
+
+#[derive(clap::Args)]
+struct StoreOptions {
+    /// The bytes that the node may use, if it shares its disk with others
+    #[arg(long)]
+    capacity: Option<u64>,
+    /// The address for the other data nodes. The default is a free port on the node's host
+    #[arg(long)]
+    peers: Option<String>,
+    /// Permits replication beyond loopback without --key. Anybody who reaches the port can then
+    /// make the store lose blobs
+    #[arg(long)]
+    open_access: bool,
+    /// The address for /livez, /readyz and /metrics
+    #[arg(long)]
+    http: Option<Address>,
 }
 
 #[derive(Subcommand)]
@@ -102,11 +118,11 @@ fn main() -> anyhow::Result<ExitCode> {
         Command::Controller { id, directory, bootstrap } => {
             run(run_controller(NodeId(id), directory, &controllers, key, bootstrap))
         }
-        Command::Node { id, directory, address, disk, capacity, rack } => {
+        Command::Node { id, directory, address, disk, rack, options } => {
             let mut spec = BrokerSpec::new(NodeId(id), directory, &controllers)?
                 .with_client_security(security);
             spec.rack = rack;
-            run(run_node(spec.with_label("disk", disk), &address, capacity))
+            run(run_node(spec.with_label("disk", disk), &address, options))
         }
         Command::Watch => run(watch(observer)),
         Command::Client(command) => run(async {
@@ -155,14 +171,23 @@ async fn run_controller(
     Ok(controller.shutdown().await?)
 }
 
-async fn run_node(spec: BrokerSpec, address: &str, capacity: Option<u64>) -> anyhow::Result<()> {
-    // Each replica keeps a file open, and the usual soft limit is only 1,024.
-    let (_, max) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    if let Err(error) = setrlimit(Resource::RLIMIT_NOFILE, max, max) {
-        tracing::warn!("cannot raise the limit of open files, so raise it with ulimit: {error}");
+async fn run_node(spec: BrokerSpec, address: &str, options: StoreOptions) -> anyhow::Result<()> {
+    // The other nodes find this address in the metadata, so its port may change with each start.
+    let host = address.parse::<Address>()?.host;
+    let peers = options.peers.unwrap_or_else(|| Address::new(host, 0).to_string());
+
+    let mut config = StoreConfig::new(&peers)?;
+    if let Some(bytes) = options.capacity {
+        config = config.with_capacity(bytes);
+    }
+    if options.open_access {
+        config = config.with_open_access();
+    }
+    if let Some(http) = options.http {
+        config = config.with_http_server(HttpServer::bind(&http)?);
     }
 
-    let broker = node::start(spec, address, capacity).await?;
+    let broker = node::start(spec, config, address).await?;
     wait_for_stop(broker.stopped()).await?;
     Ok(broker.shutdown().await?)
 }
@@ -184,7 +209,7 @@ async fn run_client(
     observer: ObserverSpec,
 ) -> anyhow::Result<()> {
     let routes = Routes::start(observer).await?;
-    let router = Router { routes: routes.clone(), peers: Peers::default() };
+    let mut client = Client::new(routes.clone());
     match command {
         ClientCommand::Create { bucket, expires_at } => {
             let expires_at = expires_at.map(WallTime);
@@ -196,11 +221,11 @@ async fn run_client(
         }
         ClientCommand::Put { bucket, blob } => {
             let hash = blob.bytes().map(u64::from).sum();
-            let (id, offset) = router.put(&bucket, hash, blob.into()).await?;
-            println!("{} {offset}", id.index);
+            let token = client.put(&bucket, hash, blob.into()).await?;
+            println!("{} {}", token.partition.index, token.offset);
         }
         ClientCommand::Get { bucket, partition, offset } => {
-            let blob = router.get(&bucket, partition, Offset(offset)).await?;
+            let blob = client.get(&bucket, partition, Offset(offset)).await?;
             println!("{}", String::from_utf8_lossy(&blob));
         }
     }

@@ -9,25 +9,28 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate::broker::replicas::LogEntry;
 use quorate::metadata::{Partition, PartitionId};
-use quorate::routing::Routes;
+use quorate::routing::{Retry, RouteError, Routes};
 use quorate::storage::vfs::{OsVfs, Vfs};
+use quorate::store::{Entry, Freshness, StoreError, WriteIds};
 use quorate::types::{NodeId, Offset};
 use quorate_test_support::PortRange;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::store::log::{Record, decode};
-use self::store::protocol::{MAX_BLOB_BYTES, Peers};
-use self::store::router::Router;
+use self::store::client::Client;
+use self::store::protocol::{MAX_BLOB_BYTES, Request, Response};
 use crate::common::{ChildGuard, TIMEOUT, program, signal};
 
-#[allow(dead_code, reason = "only its tests and its router run here")]
+#[allow(dead_code, reason = "only its tests and its client run here")]
 #[path = "../../blob_store/main.rs"]
 mod store;
 
+mod damage;
 mod full_disks;
+mod linearizability;
 
 /// The only data node without an SSD, unless the nodes have racks.
 const HDD: i32 = 15;
@@ -48,7 +51,7 @@ struct Processes {
     running: BTreeMap<i32, ChildGuard>,
     /// Whether each sync of a data node takes 5 ms, and is listed in a file.
     has_slow_syncs: bool,
-    /// The soft limit of open files with which each data node starts.
+    /// The limit of open files of each data node.
     max_open_files: Option<u32>,
     /// The bytes that each data node may use, or `u64::MAX` for its whole disk.
     capacity: u64,
@@ -57,6 +60,8 @@ struct Processes {
     /// The nodes among those whose measurements take about four seconds.
     slowly_measured: Vec<i32>,
     racks: BTreeMap<i32, &'static str>,
+    /// Further options for the next data nodes that start.
+    node_options: Vec<String>,
 }
 
 impl Processes {
@@ -73,11 +78,21 @@ impl Processes {
             mounts: BTreeMap::new(),
             slowly_measured: Vec::new(),
             racks: BTreeMap::new(),
+            node_options: Vec::new(),
         }
     }
 
     fn path(&self, id: i32) -> PathBuf {
         self.directory.path().join(id.to_string())
+    }
+
+    /// The address at which a data node serves clients.
+    fn address(&self, id: i32) -> String {
+        self.node_ports.address(id as u16 - 11)
+    }
+
+    fn output(&self, id: i32) -> String {
+        fs::read_to_string(self.path(id).with_extension("log")).unwrap()
     }
 
     fn start(&mut self, id: i32) {
@@ -91,7 +106,7 @@ impl Processes {
         }
         if let Some(limit) = self.max_open_files.filter(|_| role == "node") {
             command = Command::new("sh");
-            command.args(["-c", &format!("ulimit -Sn {limit} && exec \"$@\""), "sh"]);
+            command.args(["-c", &format!("ulimit -n {limit} && exec \"$@\""), "sh"]);
             command.arg(program("blob_store"));
         }
         if let Some(mount) = self.mounts.get(&id) {
@@ -114,9 +129,10 @@ impl Processes {
             .args(["--controllers", &self.controllers, role, &id.to_string()])
             .arg(self.path(id));
         if role == "node" {
-            command.arg(self.node_ports.address(id as u16 - 11));
+            command.arg(self.address(id));
             command.arg(if id == HDD && self.racks.is_empty() { "hdd" } else { "ssd" });
             command.args(self.racks.get(&id).into_iter().flat_map(|rack| ["--rack", rack]));
+            command.args(&self.node_options);
             if self.capacity < u64::MAX {
                 command.args(["--capacity", &self.capacity.to_string()]);
             }
@@ -153,14 +169,21 @@ impl Processes {
         OsVfs.space_within(&self.path(id), Some(self.capacity)).unwrap().unwrap().used_percent()
     }
 
-    fn read_log(&self, node: NodeId, id: PartitionId) -> Vec<LogEntry> {
-        let bytes = fs::read(self.path(node.0).join(format!("{id}.blobs"))).unwrap();
-        let mut rest = &bytes[..];
-        let entries = std::iter::from_fn(|| decode(&mut rest)).filter_map(|record| match record {
-            Record::Entry(entry) => Some(entry),
-            Record::Start(_) => None,
-        });
-        entries.collect()
+    fn assert_all_run(&mut self) {
+        for (id, child) in &mut self.running {
+            assert_eq!(child.0.try_wait().unwrap(), None, "node {id} has stopped");
+        }
+    }
+
+    /// The files of a replica whose names end with `suffix`, in the order of their numbers.
+    fn files(&self, node: i32, id: PartitionId, suffix: &str) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.path(node)).unwrap();
+        let mut names: Vec<_> = entries
+            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+            .filter(|name| name.starts_with(&format!("{id}.")) && name.ends_with(suffix))
+            .collect();
+        names.sort_by_key(|name| (name.len(), name.clone()));
+        names.iter().map(|name| self.path(node).join(name)).collect()
     }
 }
 
@@ -175,36 +198,116 @@ impl Drop for Processes {
 
 struct Clients {
     routes: Routes,
-    router: Router,
     acknowledged: Acknowledged,
     writers: JoinSet<()>,
+    /// The pause of each writer after a put.
+    pause: Duration,
 }
 
 impl Clients {
     async fn new(processes: &Processes) -> Clients {
         let routes =
             timeout(TIMEOUT, Routes::follow(&processes.controllers)).await.unwrap().unwrap();
-        let router = Router { routes: routes.clone(), peers: Peers::default() };
-        Clients { routes, router, acknowledged: Arc::default(), writers: JoinSet::new() }
+        let pause = Duration::ZERO;
+        Clients { routes, acknowledged: Arc::default(), writers: JoinSet::new(), pause }
+    }
+
+    fn client(&self) -> Client {
+        Client::new(self.routes.clone())
     }
 
     /// Stores a blob in the first partition of the topic `t`.
     async fn put(&self, blob: impl Into<Bytes>) -> Offset {
-        timeout(TIMEOUT, self.router.put("t", 0, blob.into())).await.unwrap().unwrap().1
+        self.put_in(0, blob).await
     }
 
+    async fn put_in(&self, partition: u64, blob: impl Into<Bytes>) -> Offset {
+        let mut client = self.client();
+        let put = client.put("t", partition, blob.into());
+        timeout(TIMEOUT, put).await.expect("a put has timed out").unwrap().offset
+    }
+
+    async fn get(&self, bucket: &str, partition: u64, offset: Offset) -> anyhow::Result<Bytes> {
+        let client = self.client();
+        timeout(TIMEOUT, client.get(bucket, partition, offset)).await.expect("a get has timed out")
+    }
+
+    /// All blobs that one node serves with this freshness, from an offset on.
+    async fn read(
+        &self,
+        address: &str,
+        partition: PartitionId,
+        freshness: Freshness,
+        mut from: Offset,
+    ) -> anyhow::Result<Vec<Entry>> {
+        let client = self.client();
+        let mut all = Vec::new();
+        loop {
+            let request = Request::Read { partition, freshness, from, max_bytes: usize::MAX };
+            let entries = match timeout(TIMEOUT, client.call_node(address, &request)).await?? {
+                Response::Blobs(entries) => entries,
+                Response::Refused(error) => return Err(error.into()),
+                other => panic!("the response is {other:?}"),
+            };
+            let Some(last) = entries.last() else { return Ok(all) };
+            from = last.offset + 1;
+            all.extend(entries);
+        }
+    }
+
+    /// All blobs of a partition, from whichever node leads it.
+    async fn read_latest(&self, id: PartitionId) -> Vec<Entry> {
+        let image = self.routes.image();
+        let topic = image.topics().by_id(id.topic).unwrap();
+        let read = self.routes.call(topic.name(), id.index as u64, |route| async move {
+            self.read(&route.address, id, Freshness::Latest, Offset::ZERO)
+                .await
+                .map_err(Retry::because)
+        });
+        timeout(TIMEOUT, read).await.expect("no leader serves the partition").unwrap()
+    }
+
+    /// Waits until a node's own replica has exactly these blobs.
+    async fn wait_for_replica(&self, address: &str, id: PartitionId, expected: &[Entry]) {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let read = self.read(address, id, Freshness::Any, Offset::ZERO).await;
+            if read.as_ref().is_ok_and(|entries| entries == expected) {
+                return;
+            }
+            let count = read.map(|entries| entries.len());
+            let expected = expected.len();
+            assert!(Instant::now() < deadline, "{address} has {count:?} of {expected} in {id}");
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    /// Starts a writer whose blobs all differ, and begin with `writer`.
     fn start_writer(&mut self, bucket: &'static str, partition: u64) {
-        let router = self.router.clone();
+        let mut client = self.client();
         let acknowledged = self.acknowledged.clone();
+        let pause = self.pause;
+        let writer = self.writers.len();
         self.writers.spawn(async move {
             for number in 0.. {
-                let blob = Bytes::from(format!("{bucket} {partition} {number}"));
-                if let Ok((id, offset)) = router.put(bucket, partition, blob.clone()).await {
-                    acknowledged.lock().push((id, offset, blob));
+                let blob = Bytes::from(format!("writer {writer} {number}"));
+                match client.put(bucket, partition, blob.clone()).await {
+                    Ok(token) => acknowledged.lock().push((token.partition, token.offset, blob)),
+                    // A test may delete the bucket, and create it again.
+                    Err(error) => assert!(error.is::<RouteError>(), "{error:#}"),
                 }
-                sleep(Duration::from_millis(50)).await;
+                if !pause.is_zero() {
+                    sleep(pause).await;
+                }
             }
         });
+    }
+
+    async fn stop_writers(&mut self) {
+        self.writers.abort_all();
+        while let Some(result) = self.writers.join_next().await {
+            assert!(result.unwrap_err().is_cancelled(), "a writer has failed");
+        }
     }
 
     fn partitions(&self) -> BTreeMap<PartitionId, Partition> {
@@ -249,14 +352,15 @@ async fn wait_until(what: &str, is_reached: impl Fn() -> bool) {
     }
 }
 
-async fn start_store(nodes: &[i32]) -> (Processes, Clients) {
-    let mut processes = Processes::new();
-    for id in [1, 2, 3].iter().chain(nodes) {
-        processes.start(*id);
-    }
-    let mut clients = Clients::new(&processes).await;
+async fn start_nodes(mut processes: Processes, nodes: &[i32]) -> (Processes, Clients) {
+    [1, 2, 3].iter().chain(nodes).for_each(|id| processes.start(*id));
+    let clients = Clients::new(&processes).await;
     wait_until("the nodes run", || nodes.iter().all(|id| clients.is_active(*id))).await;
+    (processes, clients)
+}
 
+async fn start_store(nodes: &[i32]) -> (Processes, Clients) {
+    let (processes, mut clients) = start_nodes(Processes::new(), nodes).await;
     for bucket in ["photos", "drafts"] {
         processes.run(&format!("--controllers @ create {bucket}"));
         (0..4).for_each(|partition| clients.start_writer(bucket, partition));
@@ -324,18 +428,19 @@ async fn replace_a_node(processes: &mut Processes, clients: &Clients) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, so CI runs it"]
-async fn slow_no_acknowledged_blob_is_lost_in_faults_and_maintenance() {
+async fn slow_no_blob_is_lost_or_stored_twice_in_faults_and_maintenance() {
     let (mut processes, mut clients) = start_store(&[11, 12, 13, HDD]).await;
     let position = processes.run("--controllers @ put photos hello");
     for (size, is_accepted) in [(MAX_BLOB_BYTES, true), (MAX_BLOB_BYTES + 1, false)] {
-        let put = clients.router.put("photos", 0, vec![255; size].into());
+        let mut client = clients.client();
+        let put = client.put("photos", 0, vec![255; size].into());
         assert_eq!(timeout(TIMEOUT, put).await.unwrap().is_ok(), is_accepted);
     }
 
     kill_and_freeze(&mut processes, &clients).await;
     restart_each_node(&mut processes, &clients).await;
     replace_a_node(&mut processes, &clients).await;
-    clients.writers.shutdown().await;
+    clients.stop_writers().await;
 
     assert_eq!(processes.run(&format!("--controllers @ get photos {position}")), "hello\n");
     check_acknowledged_blobs(&processes, &clients).await;
@@ -366,13 +471,12 @@ async fn slow_the_controller_restores_the_blobs_of_a_lost_node_and_drains_anothe
     assert!(processes.run("brokers drain 12 --bootstrap-controller @").contains("may stop"));
     processes.stop(12);
     clients.wait_for_full_isrs().await;
-    clients.writers.shutdown().await;
+    clients.stop_writers().await;
 
     assert_eq!([13, 14, FIFTH].map(|node| clients.replica_count(node)), [8; 3]);
     check_acknowledged_blobs(&processes, &clients).await;
 
-    let read_log = |id| fs::read_to_string(processes.path(id).with_extension("log")).unwrap();
-    let logs = [1, 2, 3].map(read_log).concat();
+    let logs = [1, 2, 3].map(|id| processes.output(id)).concat();
     for line in ["broker(s) 11 declared dead", "left broker(s) 11", "left broker(s) 12"] {
         assert!(logs.contains(line), "{line}");
     }
@@ -387,13 +491,16 @@ async fn slow_nearly_full_nodes_survive_a_death_and_the_repair_ends_when_a_node_
     let mut clients = Clients::new(&processes).await;
     wait_until("the nodes run", || (11..=14).all(|id| clients.is_active(id))).await;
 
+    // Writers that never pause would fill the disks.
+    clients.pause = Duration::from_millis(50);
+
     // Each node has 12 replicas of about a megabyte.
     processes
         .run("topics create t -p 16 -r 3 --config min.insync.replicas=2 --bootstrap-controller @");
     let blob = Bytes::from(vec![7; 1_020_000]);
     let mut stored = Vec::new();
     for partition in 0..16 {
-        stored.push(clients.router.put("t", partition, blob.clone()).await.unwrap().1);
+        stored.push(clients.put_in(partition, blob.clone()).await);
         clients.start_writer("t", partition);
     }
     assert!((11..=14).all(|id| processes.used_percent(id) >= 77));
@@ -404,14 +511,14 @@ async fn slow_nearly_full_nodes_survive_a_death_and_the_repair_ends_when_a_node_
     wait_until("the repair waits for room", || health().contains("waits for room")).await;
     clients.wait_for_writes().await;
     for (partition, offset) in (0..).zip(stored) {
-        assert_eq!(clients.router.get("t", partition, offset).await.unwrap(), blob);
+        assert_eq!(clients.get("t", partition, offset).await.unwrap(), blob);
     }
     assert!(processes.run("brokers list --bootstrap-controller @ --json").contains("usedPercent"));
 
     processes.start(FIFTH);
     wait_until("the dead node has no replicas", || clients.replica_count(11) == 0).await;
     clients.wait_for_full_isrs().await;
-    clients.writers.shutdown().await;
+    clients.stop_writers().await;
 
     assert!([12, 13, 14, FIFTH].into_iter().all(|id| processes.used_percent(id) < 90));
     check_acknowledged_blobs(&processes, &clients).await;
@@ -445,7 +552,7 @@ async fn slow_the_store_stays_balanced_over_its_racks_while_it_grows_and_shrinks
     }
     wait_until_at_rest(&processes, &clients, [0, 0, 0, 6, 12, 12, 6]).await;
 
-    clients.writers.shutdown().await;
+    clients.stop_writers().await;
     check_acknowledged_blobs(&processes, &clients).await;
 }
 
@@ -468,15 +575,29 @@ async fn wait_until_at_rest(processes: &Processes, clients: &Clients, counts: [u
     assert_eq!(layout(), before);
 }
 
-/// Compares the files of each partition's three replicas with the blobs that were acknowledged.
+/// Reads each partition completely from each of its replicas. All must have each acknowledged blob
+/// at its offset, and no blob of a writer twice.
 async fn check_acknowledged_blobs(processes: &Processes, clients: &Clients) {
     for (id, partition) in clients.partitions() {
-        let log = |index: usize| processes.read_log(partition.replicas[index], id);
-        wait_until("the replicas are equal", || log(0) == log(1) && log(1) == log(2)).await;
+        // The last put of a stopped writer may still be in flight. This blob is committed after it.
+        let image = clients.routes.image();
+        let bucket = image.topics().by_id(id.topic).unwrap();
+        let mut client = clients.client();
+        let put = client.put(bucket.name(), id.index as u64, "the end".into());
+        timeout(TIMEOUT, put).await.unwrap().unwrap();
 
-        let entries = log(0);
+        let entries = clients.read_latest(id).await;
+        for node in partition.replicas.iter() {
+            clients.wait_for_replica(&processes.address(node.0), id, &entries).await;
+        }
+
+        let mut offsets = BTreeMap::new();
+        for entry in entries.iter().filter(|entry| entry.data.starts_with(b"writer")) {
+            let earlier = offsets.insert(&entry.data, entry.offset);
+            assert_eq!(earlier, None, "{entry:?} is stored twice in {id}");
+        }
         for (_, offset, blob) in clients.acknowledged.lock().iter().filter(|write| write.0 == id) {
-            assert_eq!(entries[offset.0 as usize].data, blob, "at offset {offset} of {id}");
+            assert_eq!(offsets.get(blob), Some(offset), "{blob:?} in {id}");
         }
     }
     println!("{} blobs were acknowledged", clients.acknowledged.lock().len());
@@ -488,14 +609,11 @@ async fn start_with_blobs(partitions: usize, min_isr: usize) -> (Processes, Clie
 }
 
 async fn add_nodes_and_blobs(
-    mut processes: Processes,
+    processes: Processes,
     partitions: usize,
     min_isr: usize,
 ) -> (Processes, Clients) {
-    [1, 2, 3, 11, 12, 13].into_iter().for_each(|id| processes.start(id));
-    let clients = Clients::new(&processes).await;
-    wait_until("the nodes run", || (11..=13).all(|id| clients.is_active(id))).await;
-
+    let (processes, clients) = start_nodes(processes, &[11, 12, 13]).await;
     processes.run(&format!(
         "topics create t --partitions {partitions} --replication-factor 3 \
          --config min.insync.replicas={min_isr} --config retention.bytes=1500000 \
@@ -525,15 +643,17 @@ async fn check_loss_of_the_last_leaders_files(
     order: [i32; 3],
 ) {
     let (mut processes, clients) = start_with_blobs(1, min_isr).await;
-    stop_in_turn(&mut processes, &clients, signal).await;
     let (id, _) = clients.partitions().pop_first().unwrap();
-    let blobs = processes.read_log(NodeId(13), id);
-    assert!(blobs.len() >= 20);
+    let blobs = clients.read_latest(id).await;
+    assert_eq!(blobs.len(), 20);
+    stop_in_turn(&mut processes, &clients, signal).await;
 
     if has_new_disk {
         fs::remove_dir_all(processes.path(13)).unwrap();
     } else {
-        fs::remove_file(processes.path(13).join(format!("{id}.blobs"))).unwrap();
+        let files = processes.files(13, id, "");
+        assert!(!files.is_empty());
+        files.iter().for_each(|file| fs::remove_file(file).unwrap());
     }
     for node in order {
         processes.start(node);
@@ -542,7 +662,7 @@ async fn check_loss_of_the_last_leaders_files(
 
     wait_until("the ISR is full", || clients.partitions()[&id].isr.len() == 3).await;
     for node in order {
-        assert_eq!(processes.read_log(NodeId(node), id), blobs, "on node {node}");
+        clients.wait_for_replica(&processes.address(node), id, &blobs).await;
     }
 }
 
@@ -620,7 +740,7 @@ async fn a_returning_follower_and_a_new_node_begin_at_the_start_of_a_trimmed_log
         let blob = Bytes::from(vec![number; MAX_BLOB_BYTES]);
         blobs.push((clients.put(blob.clone()).await, blob));
     }
-    let is_trimmed = |node| processes.read_log(NodeId(node), id)[0].offset > missed;
+    let is_trimmed = |node| processes.files(node, id, ".0.segment").is_empty();
     wait_until("the running nodes have trimmed", || is_trimmed(11) && is_trimmed(12)).await;
 
     processes.start(13);
@@ -633,30 +753,137 @@ async fn a_returning_follower_and_a_new_node_begin_at_the_start_of_a_trimmed_log
     // Each of the two nodes leads in turn, or one of them leads twice.
     let (offset, blob) = blobs.pop().unwrap();
     for node in [13, 14] {
-        assert!(processes.read_log(NodeId(node), id).last().unwrap().data == blob);
-        let get = |offset| timeout(TIMEOUT, clients.router.get("t", 0, offset));
-        assert!(get(offset).await.unwrap().unwrap() == blob);
-        assert_eq!(get(missed).await.unwrap().unwrap_err().to_string(), "the blob has expired");
+        let address = processes.address(node);
+        let own = clients.read(&address, id, Freshness::Any, offset).await.unwrap();
+        assert!(own[0].data == blob);
+        let error = clients.read(&address, id, Freshness::Any, missed).await.unwrap_err();
+        assert!(matches!(error.downcast_ref(), Some(StoreError::Expired { .. })), "{error}");
+
+        assert!(clients.get("t", 0, offset).await.unwrap() == blob);
+        let error = clients.get("t", 0, missed).await.unwrap_err();
+        assert_eq!(error.to_string(), "the blob has expired");
         processes.stop(node);
     }
 }
 
-/// Two stores run side by side and take turns, so that noise affects both alike.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_refuses_bad_requests_and_reports_the_lag_of_its_followers() {
+    let (mut processes, clients) = start_with_blobs(1, 2).await;
+    let (partition, state) = clients.partitions().pop_first().unwrap();
+    let address = processes.address(state.leader.unwrap().0);
+
+    let error = clients.get("t", 0, Offset(1000)).await.unwrap_err();
+    assert_eq!(error.to_string(), "there is no blob at offset 1000");
+    assert!(clients.get("t", 1, Offset(0)).await.unwrap_err().is::<RouteError>());
+
+    let blob = vec![0; MAX_BLOB_BYTES + 1].into();
+    let put = Request::Put { partition, id: WriteIds::new().next_id(), blob };
+    let response = clients.client().call_node(&address, &put).await.unwrap();
+    assert!(matches!(response, Response::TooLarge), "{response:?}");
+
+    // The node closes the connection instead of waiting for so many bytes.
+    assert_eq!(exchange(&address, &u32::MAX.to_be_bytes()).await, "");
+
+    let ports = PortRange::reserve(2);
+    let [peers, http] = [0, 1].map(|index| ports.address(index));
+    processes.node_options = ["--peers", &peers, "--http", &http].map(String::from).into();
+    processes.start(14);
+    wait_until("the new node runs", || clients.is_active(14)).await;
+
+    // Each node leads one of these partitions, and a commit needs all four nodes.
+    processes
+        .run("topics create u -p 4 -r 4 --config min.insync.replicas=4 --bootstrap-controller @");
+    for partition in 0..4 {
+        let mut client = clients.client();
+        timeout(TIMEOUT, client.put("u", partition, "blob".into())).await.unwrap().unwrap();
+    }
+
+    let get = |path| format!("GET {path} HTTP/1.1\r\nHost: {http}\r\nConnection: close\r\n\r\n");
+    assert!(exchange(&http, get("/readyz").as_bytes()).await.starts_with("HTTP/1.1 200"));
+    let metrics = exchange(&http, get("/metrics").as_bytes()).await;
+    assert_eq!(metrics.matches("quorate_store_replica_lag{").count(), 3, "{metrics}");
+}
+
+/// Sends bytes, and returns all that arrives until the other side closes the connection.
+async fn exchange(address: &str, request: &[u8]) -> String {
+    let mut socket = TcpStream::connect(address).await.unwrap();
+    socket.write_all(request).await.unwrap();
+    let mut response = String::new();
+    timeout(TIMEOUT / 2, socket.read_to_string(&mut response)).await.unwrap().unwrap();
+    response
+}
+
+/// Stores a blob in each partition of two topics, and reads all of them after a crash of all nodes.
+async fn check_limit_of_open_files(limit: u32, partitions: u64, writers: u64) -> Processes {
+    let mut processes = Processes::new();
+    processes.max_open_files = Some(limit);
+    let (mut processes, clients) = start_nodes(processes, &[11, 12, 13]).await;
+
+    // One request cannot create 10,000 partitions.
+    for topic in ["t", "u"] {
+        processes.run(&format!("topics create {topic} -p {partitions} --bootstrap-controller @"));
+    }
+
+    let began = Instant::now();
+    let mut tasks = JoinSet::new();
+    for first in 0..writers {
+        let mut client = clients.client();
+        tasks.spawn(async move {
+            let mut stored = Vec::new();
+            for index in (first..partitions).step_by(writers as usize) {
+                for topic in ["t", "u"] {
+                    let put = client.put(topic, index, format!("{topic} {index}").into());
+                    let token = timeout(TIMEOUT, put).await.unwrap().unwrap();
+                    stored.push((topic, index, token.offset));
+                }
+            }
+            stored
+        });
+    }
+    let stored = tasks.join_all().await.concat();
+    println!("{:.0?}: each partition has a blob", began.elapsed());
+
+    processes.assert_all_run();
+    (11..=13).for_each(|node| drop(processes.running.remove(&node)));
+    wait_until("the nodes are fenced", || !(11..=13).any(|node| clients.is_active(node))).await;
+    (11..=13).for_each(|node| processes.start(node));
+
+    let client = clients.client();
+    for (topic, index, offset) in stored {
+        let blob = timeout(TIMEOUT, client.get(topic, index, offset)).await.unwrap().unwrap();
+        assert_eq!(blob, format!("{topic} {index}"));
+    }
+    println!("{:.0?}: all blobs are read after the crash", began.elapsed());
+
+    wait_until("the ISRs are full", || clients.routes.image().topics().are_all_in_sync()).await;
+    (11..=13).for_each(|node| processes.stop(node));
+    processes
+}
+
+/// The syncs after the crash exhaust the descriptors, and must end nevertheless.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, so CI runs it"]
-async fn slow_a_node_raises_its_limit_of_open_files() {
-    let mut processes = Processes::new();
-    processes.max_open_files = Some(100);
-    let (_processes, clients) = add_nodes_and_blobs(processes, 150, 3).await;
-    for partition in 0..150 {
-        timeout(TIMEOUT, clients.router.put("t", partition, "blob".into())).await.unwrap().unwrap();
+async fn slow_a_node_has_more_replicas_than_it_may_open_files() {
+    check_limit_of_open_files(100, 75, 4).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a long check"]
+async fn long_10000_replicas_on_each_node_work_with_1024_open_files() {
+    let processes = check_limit_of_open_files(1024, 5000, 64).await;
+    for node in 11..=13 {
+        assert!(!processes.output(node).contains("Too many open files"), "node {node}");
     }
 }
 
+/// Two stores run side by side and take turns, so that noise affects both alike.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a benchmark, which needs --release and more than 5,000 open files"]
+#[ignore = "a benchmark, which needs --release"]
 async fn idle_partitions_need_no_connections_and_delay_no_put() {
+    use quorate::store::PEERS_LABEL;
+    use quorate::types::Address;
+
     const IDLE_TIME: Duration = Duration::from_secs(40);
     let (_processes, few) = start_with_blobs(8, 2).await;
     let (processes, many) = start_with_blobs(5000, 2).await;
@@ -678,15 +905,20 @@ async fn idle_partitions_need_no_connections_and_delay_no_put() {
 
     // The remote port, followed by the state "established".
     let sockets = fs::read_to_string("/proc/net/tcp").unwrap();
-    let to_node = |index| format!(":{:04X} 01 ", processes.node_ports.port(index));
-    let connections: usize = (0..3).map(|index| sockets.matches(&to_node(index)).count()).sum();
+    let image = many.routes.image();
+    let to_node = |node| {
+        let peers = &image.broker_settings(NodeId(node)).labels[PEERS_LABEL];
+        format!(":{:04X} 01 ", peers.parse::<Address>().unwrap().port)
+    };
+    let connections: usize = (11..=13).map(|node| sockets.matches(&to_node(node)).count()).sum();
     println!("5,000 idle partitions: {connections} connections, {percent:.1} % of a core");
 
     let mut times = [Vec::new(), Vec::new()];
+    let mut clients = [few.client(), many.client()];
     for _ in 0..5000 {
-        for (clients, times) in [&few, &many].into_iter().zip(&mut times) {
+        for (client, times) in clients.iter_mut().zip(&mut times) {
             let began = Instant::now();
-            clients.put("blob").await;
+            client.put("t", 0, "blob".into()).await.unwrap();
             times.push(began.elapsed());
         }
     }
@@ -704,7 +936,7 @@ async fn idle_partitions_need_no_connections_and_delay_no_put() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a benchmark, which needs --release and more than 5,000 open files"]
+#[ignore = "a benchmark, which needs --release"]
 async fn empty_replicas_are_restored_quickly() {
     let (mut processes, clients) = start_with_blobs(5000, 2).await;
     processes.start(14);
@@ -728,38 +960,48 @@ async fn a_large_copy_takes_few_syncs_and_delays_no_other_partition() {
     let (mut processes, clients) = add_nodes_and_blobs(processes, 9, 2).await;
     let (id, _) = clients.partitions().pop_first().unwrap();
     processes.stop(13);
-    for round in 1..=600 {
-        futures_util::future::join_all((0..20).map(|_| clients.put("blob"))).await;
-        if round % 100 == 0 {
-            println!("{} of 12,000 blobs are stored", round * 20);
-        }
+    let mut writers = JoinSet::new();
+    for _ in 0..20 {
+        let mut client = clients.client();
+        writers.spawn(async move {
+            for _ in 0..600 {
+                client.put("t", 0, "blob".into()).await.unwrap();
+            }
+        });
     }
+    writers.join_all().await;
 
     // Node 12 stops as soon as node 13 has opened the log into which it copies.
     let path = processes.path(13).with_extension("syncs");
     let count_syncs =
         |part: &str| fs::read_to_string(&path).unwrap_or_default().matches(part).count();
-    let file = format!("{id}.blobs");
+    let file = format!("{id}.");
     fs::remove_file(&path).unwrap();
     processes.start(13);
     wait_until("the copy begins", || count_syncs(&file) > 0).await;
     processes.signal(12, "TERM");
 
-    let longest_put = async |partition| {
-        let mut longest = Duration::ZERO;
-        for _ in 0..20 {
-            let began = Instant::now();
-            while clients.router.put("t", partition, "blob".into()).await.is_err() {}
-            longest = longest.max(began.elapsed());
-            sleep(Duration::from_millis(200)).await;
-        }
-        longest
-    };
-    let waits = futures_util::future::join_all((1..9).map(longest_put)).await;
+    let mut writers = JoinSet::new();
+    for partition in 1..9 {
+        let mut client = clients.client();
+        writers.spawn(async move {
+            let mut longest = Duration::ZERO;
+            for _ in 0..20 {
+                let began = Instant::now();
+                client.put("t", partition, "blob".into()).await.unwrap();
+                longest = longest.max(began.elapsed());
+                sleep(Duration::from_millis(200)).await;
+            }
+            longest
+        });
+    }
+    let waits = writers.join_all().await;
     wait_until("the copy ends", || clients.partitions()[&id].is_in_isr(NodeId(13))).await;
 
     println!("syncs: {} of the copy, {} of its node", count_syncs(&file), count_syncs("sync("));
     println!("the longest put of each other partition: {waits:.2?}");
-    assert!(processes.read_log(NodeId(13), id).len() > 12_000);
+    let blobs = clients.read_latest(id).await;
+    assert_eq!(blobs.len(), 12_020);
+    clients.wait_for_replica(&processes.address(13), id, &blobs).await;
     assert!(count_syncs(&file) <= 300 && waits.iter().all(|wait| wait.as_secs() < 3));
 }

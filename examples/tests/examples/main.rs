@@ -1,7 +1,7 @@
 //! The examples as processes, and the unit tests of the examples that `cargo test` builds as
 //! programs.
 
-#[cfg(all(feature = "cli", feature = "simulator"))]
+#[cfg(feature = "blob-store")]
 mod blob_store;
 mod common;
 mod composed;
@@ -23,3 +23,5 @@ mod rolling_upgrade;
 mod secure_manager;
 #[cfg(feature = "simulator")]
 mod sharded_store;
+#[cfg(all(feature = "blob-store", feature = "simulator"))]
+mod synced_log;

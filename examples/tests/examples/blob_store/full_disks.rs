@@ -44,19 +44,6 @@ impl Processes {
         command.args(["health", "--bootstrap-controller", &self.controllers]);
         String::from_utf8(command.output().unwrap().stdout).unwrap()
     }
-
-    fn assert_all_run(&mut self) {
-        for (id, child) in &mut self.running {
-            assert_eq!(child.0.try_wait().unwrap(), None, "node {id} has stopped");
-        }
-    }
-}
-
-async fn start_nodes(mut processes: Processes, nodes: &[i32]) -> (Processes, Clients) {
-    [1, 2, 3].iter().chain(nodes).for_each(|id| processes.start(*id));
-    let clients = Clients::new(&processes).await;
-    wait_until("the nodes run", || nodes.iter().all(|id| clients.is_active(*id))).await;
-    (processes, clients)
 }
 
 /// Writes to four partitions at once until each refuses, and returns the acknowledged blobs.
@@ -66,40 +53,63 @@ async fn fill(
     topic: &'static str,
 ) -> Vec<(u64, Offset, Bytes)> {
     let write = async |partition: u64| {
+        let mut client = clients.client();
         let mut stored = Vec::new();
         loop {
             let blob = Bytes::from(vec![stored.len() as u8; 100_000]);
-            match timeout(
-                Duration::from_secs(3),
-                clients.router.put(topic, partition, blob.clone()),
-            )
-            .await
-            {
-                Ok(result) => stored.push((partition, result.unwrap().1, blob)),
+            let put = client.put(topic, partition, blob.clone());
+            match timeout(Duration::from_secs(3), put).await {
+                Ok(result) => stored.push((partition, result.unwrap().offset, blob)),
                 Err(_) if processes.health().contains("is out of space") => return stored,
                 Err(_) => {}
             }
         }
     };
-    let writers = futures_util::future::join_all((0..4).map(write));
-    let stored = timeout(4 * TIMEOUT, writers).await.unwrap().concat();
+    let writers = async { tokio::join!(write(0), write(1), write(2), write(3)) };
+    let stored = <[_; 4]>::from(timeout(4 * TIMEOUT, writers).await.unwrap()).concat();
     assert!(stored.len() > 200, "{} blobs", stored.len());
     stored
 }
 
+/// The leader of each partition refuses a put, instead of letting it time out.
+async fn assert_puts_are_refused(clients: &Clients, topic: &str) {
+    let client = &clients.client();
+    for index in 0..4 {
+        let id = WriteIds::new().next_id();
+        let refusal = clients.routes.call(topic, index, |route| async move {
+            let blob = vec![0; MAX_BLOB_BYTES].into();
+            let put = Request::Put { partition: route.partition(), id, blob };
+            match client.call_node(&route.address, &put).await.map_err(Retry::because)? {
+                Response::Refused(StoreError::NotLeader) => {
+                    Err(Retry::because("the leader has moved"))
+                }
+                response => Ok(response),
+            }
+        });
+
+        // A leader that still has room has lost its full followers.
+        let response = timeout(TIMEOUT, refusal).await.unwrap().unwrap();
+        let Response::Refused(error) = response else { panic!("{response:?}") };
+        assert!(matches!(error, StoreError::OutOfSpace | StoreError::NotEnoughReplicas), "{error}");
+    }
+}
+
 async fn read_all(clients: &Clients, topic: &str, stored: &[(u64, Offset, Bytes)]) {
     for (partition, offset, blob) in stored {
-        let read = timeout(TIMEOUT, clients.router.get(topic, *partition, *offset)).await;
-        assert!(read.expect("a read has timed out").unwrap() == blob);
+        assert!(clients.get(topic, *partition, *offset).await.unwrap() == blob);
     }
 }
 
 async fn restart_all(
     processes: &mut Processes,
     clients: &Clients,
+    signal: &str,
     meanwhile: impl Fn(&Processes, i32),
 ) {
     processes.assert_all_run();
+    if signal == "TERM" {
+        NODES.into_iter().for_each(|id| processes.stop(id));
+    }
     NODES.iter().for_each(|id| drop(processes.running.remove(id)));
     wait_until("the nodes are fenced", || !NODES.iter().any(|id| clients.is_active(*id))).await;
     for id in NODES {
@@ -111,35 +121,47 @@ async fn restart_all(
 
 async fn check_full_cluster(processes: Processes) {
     let (mut processes, clients) = start_nodes(processes, &NODES).await;
-    for topic in ["t", "u"] {
-        processes.run(&format!("topics create {topic} -p 4 --bootstrap-controller @"));
-    }
+    processes.run("topics create t -p 4 --bootstrap-controller @");
+    processes.run("--controllers @ create u");
     wait_until("the topics exist", || clients.partitions().len() == 8).await;
 
     // The cluster recovers by a trim.
     let stored = fill(&processes, &clients, "t").await;
+    assert_puts_are_refused(&clients, "t").await;
     read_all(&clients, "t", &stored).await;
-    restart_all(&mut processes, &clients, |_, _| {}).await;
-    read_all(&clients, "t", &stored).await;
+    for signal in ["KILL", "TERM"] {
+        restart_all(&mut processes, &clients, signal, |_, _| {}).await;
+        read_all(&clients, "t", &stored).await;
+    }
     processes.run("configs --topic t --set retention.bytes=1 --bootstrap-controller @");
     wait_until("there is room", || !processes.health().contains("out of space")).await;
     clients.put("after the trim").await;
 
-    // It recovers by a deletion, also if other files have taken the last bytes.
-    fill(&processes, &clients, "u").await;
-    restart_all(&mut processes, &clients, |_, _| {}).await;
-    processes.run("topics delete u --bootstrap-controller @");
+    // It recovers by the deletion of a bucket, also if other files have taken the last bytes.
+    let stored = fill(&processes, &clients, "u").await;
+    assert_puts_are_refused(&clients, "u").await;
+    restart_all(&mut processes, &clients, "KILL", |_, _| {}).await;
+    read_all(&clients, "u", &stored).await;
+    processes.run("--controllers @ delete u");
     wait_until("there is room", || !processes.health().contains("out of space")).await;
+    let is_freed = |id| {
+        let is_mounted = processes.mounts.contains_key(&id);
+        let path = if is_mounted { processes.mounted_file(id, "") } else { processes.path(id) };
+        let space = OsVfs.space_within(&path, Some(DISK_BYTES));
+        space.is_ok_and(|space| space.unwrap().used_percent() < 10)
+    };
+    wait_until("the space is free", || NODES.into_iter().all(is_freed)).await;
     let offset = clients.put("after the deletion").await;
 
     if !processes.mounts.is_empty() {
         let take_all = |processes: &Processes, id| {
-            let other = processes.mounted_file(id, "other");
+            // A store refuses a directory with unknown files, unless they are hidden.
+            let other = processes.mounted_file(id, ".other");
             fs::write(other, vec![0; DISK_BYTES as usize]).unwrap_err();
         };
-        restart_all(&mut processes, &clients, take_all).await;
+        restart_all(&mut processes, &clients, "KILL", take_all).await;
         read_all(&clients, "t", &[(0, offset, "after the deletion".into())]).await;
-        NODES.iter().for_each(|id| fs::remove_file(processes.mounted_file(*id, "other")).unwrap());
+        NODES.iter().for_each(|id| fs::remove_file(processes.mounted_file(*id, ".other")).unwrap());
         clients.put("after the other files").await;
     }
     processes.assert_all_run();
@@ -202,8 +224,7 @@ async fn long_nearly_full_nodes_that_measure_slowly_survive_a_death() {
     // Each node is at 76 %, and so has room for one more of the 12 replicas of a node.
     processes.run("topics create t -p 16 --bootstrap-controller @");
     for partition in (0..16).chain(0..16) {
-        let put = clients.router.put("t", partition, vec![7; 1_040_000].into());
-        timeout(TIMEOUT, put).await.unwrap().unwrap();
+        clients.put_in(partition, vec![7; 1_040_000]).await;
     }
     sleep(Duration::from_secs(20)).await;
 
@@ -265,7 +286,7 @@ async fn long_a_storage_without_measure_is_guarded_and_one_that_hangs_is_fenced(
     wait_until("it is named", || processes.health().contains("The storage of broker 13 hangs"))
         .await;
     for partition in 0..3 {
-        timeout(TIMEOUT, clients.router.put("t", partition, "blob".into())).await.unwrap().unwrap();
+        clients.put_in(partition, "blob").await;
     }
 
     is_hanging.store(false, Ordering::Relaxed);
@@ -284,9 +305,7 @@ async fn the_wait_of_a_new_leader_behind_2000_opens() {
 
     processes.run("topics create large -p 2000 --bootstrap-controller @");
     let began = Instant::now();
-    processes.run(&format!(
-        "configs --node {leader} --set quorate.mark=demote --bootstrap-controller @"
-    ));
+    processes.signal(leader.0, "TERM");
     let mut longest = Duration::ZERO;
     while began.elapsed() < Duration::from_secs(5) {
         let put = Instant::now();
@@ -294,9 +313,6 @@ async fn the_wait_of_a_new_leader_behind_2000_opens() {
         longest = longest.max(put.elapsed());
     }
 
-    let opened = fs::read_dir(processes.path(leader.0)).unwrap().count();
-    println!(
-        "the longest put has taken {longest:.2?}, and about {opened} replicas are open by now"
-    );
+    println!("the longest put has taken {longest:.2?}");
     assert_ne!(clients.partitions()[&id].leader, Some(leader));
 }

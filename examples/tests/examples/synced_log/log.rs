@@ -1,4 +1,4 @@
-//! The blobs of one replica: a file of records with checksums, and a copy of it in memory.
+//! The entries of one replica: a file of records with checksums, and a copy of it in memory.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,22 +11,27 @@ use quorate::types::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]
-pub enum Record {
+enum Record {
     Start(LogPosition),
     Entry(LogEntry),
+}
+
+fn crc32(bytes: &[u8]) -> u32 {
+    let mut crc = flate2::Crc::new();
+    crc.update(bytes);
+    crc.sum()
 }
 
 fn encode(record: Record, bytes: &mut Vec<u8>) -> io::Result<()> {
     let mut body = Vec::new();
     ciborium::into_writer(&record, &mut body).map_err(io::Error::other)?;
-    ciborium::into_writer(&(crc32c::crc32c(&body), Bytes::from(body)), bytes)
-        .map_err(io::Error::other)
+    ciborium::into_writer(&(crc32(&body), Bytes::from(body)), bytes).map_err(io::Error::other)
 }
 
 /// Takes the next record from `bytes`, or returns `None` if that record is damaged.
-pub fn decode(bytes: &mut &[u8]) -> Option<Record> {
+fn decode(bytes: &mut &[u8]) -> Option<Record> {
     let (checksum, body): (u32, Bytes) = ciborium::from_reader(bytes).ok()?;
-    ciborium::from_reader(&body[..]).ok().filter(|_| checksum == crc32c::crc32c(&body))
+    ciborium::from_reader(&body[..]).ok().filter(|_| checksum == crc32(&body))
 }
 
 pub struct Log {
@@ -55,7 +60,7 @@ impl Log {
         }
 
         // A crash can leave a partial record, which is safe to remove. After a clean stop the
-        // controller trusts this replica, so removing damaged records could lose committed blobs.
+        // controller trusts this replica, so removing damaged records could lose committed entries.
         if log.file_bytes < bytes.len() as u64 {
             if dir.was_closed_cleanly() {
                 return Err(io::Error::other(format!("{} is damaged", log.path.display())));
@@ -68,21 +73,6 @@ impl Log {
         log.sync()?;
         log.files.sync_dir(dir.path())?;
         Ok(log)
-    }
-
-    /// The highest offset at which trimming keeps at least `retention_bytes` of blobs. Trimming
-    /// copies the file, so the result is `None` until the file is twice that large.
-    pub fn first_retained(&self, retention_bytes: u64) -> Option<Offset> {
-        if self.file_bytes / 2 <= retention_bytes {
-            return None;
-        }
-
-        let mut size = 0;
-        let first = self.entries.iter().rfind(|entry| {
-            size += (size_of::<LogEntry>() + entry.data.len()) as u64;
-            size >= retention_bytes
-        });
-        Some(first?.offset)
     }
 
     /// Replaces the file atomically, so that its start and its entries always fit together.
@@ -98,7 +88,7 @@ impl Log {
         if space.is_some_and(|space| {
             bytes.len() as u64 + space.min_available_bytes() / 4 > space.available_bytes
         }) {
-            let text = "the disk has no room for a copy of the retained blobs; lower the retention";
+            let text = "the disk has no room for a copy of the retained entries";
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, text));
         }
         replace_file(&*self.files, &self.path, &bytes)?;

@@ -1,0 +1,100 @@
+//! The client: it sends each request to the leader of its partition, and retries.
+
+use std::collections::BTreeMap;
+
+use anyhow::{bail, ensure};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate::metadata::PartitionId;
+use quorate::routing::{Retry, Routes};
+use quorate::store::{Freshness, StoreError, Token, WriteIds};
+use quorate::types::Offset;
+use tokio::net::TcpStream;
+
+use super::protocol::{MAX_BLOB_BYTES, Request, Response, receive, send};
+
+/// Each call retries until it has a result, so the caller sets the time limit. A client makes one
+/// put at a time, so concurrent writers each need their own client.
+pub struct Client {
+    routes: Routes,
+    ids: WriteIds,
+    /// The idle connections, by their addresses.
+    connections: Mutex<BTreeMap<String, TcpStream>>,
+}
+
+impl Client {
+    pub fn new(routes: Routes) -> Client {
+        Client { routes, ids: WriteIds::new(), connections: Mutex::default() }
+    }
+
+    /// Stores a blob in the partition `hash % partition_count`.
+    pub async fn put(&mut self, bucket: &str, hash: u64, blob: Bytes) -> anyhow::Result<Token> {
+        ensure!(blob.len() <= MAX_BLOB_BYTES, "a blob has at most {MAX_BLOB_BYTES} bytes");
+
+        // All attempts have the same id, so the blob is stored only once.
+        let id = self.ids.next_id();
+        let request = |partition| Request::Put { partition, id, blob: blob.clone() };
+        match self.call_leader(bucket, hash, request).await? {
+            Response::Stored(token) => Ok(token),
+            Response::Refused(error) => Err(error.into()),
+            other => bail!("the response is {other:?}"),
+        }
+    }
+
+    pub async fn get(&self, bucket: &str, index: u64, offset: Offset) -> anyhow::Result<Bytes> {
+        // Without this check, an index that is too high would wrap around like a hash.
+        self.routes.owner(bucket, index.try_into()?).await?;
+
+        // A blob never changes, so any committed copy is right, and a leader serves it even without
+        // its followers. Only the latest state proves that a blob does not exist.
+        for freshness in [Freshness::Any, Freshness::Latest] {
+            let request =
+                |partition| Request::Read { partition, freshness, from: offset, max_bytes: 1 };
+            let entries = match self.call_leader(bucket, index, request).await? {
+                Response::Blobs(entries) => entries,
+                Response::Refused(StoreError::Expired { .. }) => bail!("the blob has expired"),
+                other => bail!("the response is {other:?}"),
+            };
+
+            // A change of the leader can skip an offset. The read then returns the next blob.
+            if let Some(entry) = entries.into_iter().find(|entry| entry.offset == offset) {
+                return Ok(entry.data);
+            }
+        }
+        bail!("there is no blob at offset {offset}")
+    }
+
+    async fn call_leader(
+        &self,
+        bucket: &str,
+        hash: u64,
+        request: impl Fn(PartitionId) -> Request,
+    ) -> anyhow::Result<Response> {
+        let call = self.routes.call(bucket, hash, async |route| {
+            let response = self.call_node(&route.address, &request(route.partition())).await;
+            match response.map_err(Retry::because)? {
+                Response::Refused(error) if error.is_retriable() => Err(Retry::because(error)),
+                response => Ok(response),
+            }
+        });
+        Ok(call.await?)
+    }
+
+    /// Sends a request once.
+    pub async fn call_node(&self, address: &str, request: &Request) -> anyhow::Result<Response> {
+        // If the call fails or is cancelled, the connection is dropped. Otherwise the next call
+        // could receive the response to this one.
+        let idle = self.connections.lock().remove(address);
+        let mut socket = match idle {
+            Some(socket) => socket,
+            None => TcpStream::connect(address).await?,
+        };
+
+        socket.set_nodelay(true)?;
+        send(&mut socket, request).await?;
+        let response = receive(&mut socket).await?;
+
+        self.connections.lock().insert(address.to_owned(), socket);
+        Ok(response)
+    }
+}
