@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate::metadata::PartitionId;
-use quorate::routing::{Retry, Routes};
+use quorate::routing::{Retry, Route, Routes};
 use quorate::store::{Freshness, StoreError, Token, WriteIds};
 use quorate::types::Offset;
 use tokio::net::TcpStream;
@@ -33,8 +32,11 @@ impl Client {
 
         // All attempts have the same id, so the blob is stored only once.
         let id = self.ids.next_id();
-        let request = |partition| Request::Put { partition, id, blob: blob.clone() };
-        match self.call_leader(bucket, hash, request).await? {
+        let call = self.routes.call(bucket, hash, async |route| {
+            let request = Request::Put { partition: route.partition(), id, blob: blob.clone() };
+            self.attempt(route, &request).await
+        });
+        match call.await? {
             Response::Stored(token) => Ok(token),
             Response::Refused(error) => Err(error.into()),
             other => bail!("the response is {other:?}"),
@@ -42,15 +44,14 @@ impl Client {
     }
 
     pub async fn get(&self, bucket: &str, index: u64, offset: Offset) -> anyhow::Result<Bytes> {
-        // Without this check, an index that is too high would wrap around like a hash.
-        self.routes.owner(bucket, index.try_into()?).await?;
+        let partition = self.routes.owner(bucket, index.try_into()?).await?.partition();
 
         // A blob never changes, so any committed copy is right, and a leader serves it even without
         // its followers. Only the latest state proves that a blob does not exist.
         for freshness in [Freshness::Any, Freshness::Latest] {
-            let request =
-                |partition| Request::Read { partition, freshness, from: offset, max_bytes: 1 };
-            let entries = match self.call_leader(bucket, index, request).await? {
+            let request = Request::Read { partition, freshness, from: offset, max_bytes: 1 };
+            let call = self.routes.call_partition(partition, |route| self.attempt(route, &request));
+            let entries = match call.await? {
                 Response::Blobs(entries) => entries,
                 Response::Refused(StoreError::Expired { .. }) => bail!("the blob has expired"),
                 other => bail!("the response is {other:?}"),
@@ -64,20 +65,11 @@ impl Client {
         bail!("there is no blob at offset {offset}")
     }
 
-    async fn call_leader(
-        &self,
-        bucket: &str,
-        hash: u64,
-        request: impl Fn(PartitionId) -> Request,
-    ) -> anyhow::Result<Response> {
-        let call = self.routes.call(bucket, hash, async |route| {
-            let response = self.call_node(&route.address, &request(route.partition())).await;
-            match response.map_err(Retry::because)? {
-                Response::Refused(error) if error.is_retriable() => Err(Retry::because(error)),
-                response => Ok(response),
-            }
-        });
-        Ok(call.await?)
+    async fn attempt(&self, route: Route, request: &Request) -> Result<Response, Retry> {
+        match self.call_node(&route.address, request).await.map_err(Retry::because)? {
+            Response::Refused(error) if error.is_retriable() => Err(Retry::because(error)),
+            response => Ok(response),
+        }
     }
 
     /// Sends a request once.

@@ -86,7 +86,9 @@ impl Site {
     async fn allow(&self, subject: &str, node: i32) {
         let resource = (ResourceType::TOPIC, &*format!("quorate:broker:{node}"));
         let request = allow_request(&format!("User:{subject}"), AclOperation::WRITE, resource);
-        self.client.send_to_controller(&request).await.unwrap();
+
+        // A new controller is not among the controllers until it has registered.
+        self.client.send_with_retries(&request, |_| false).await.unwrap();
     }
 
     fn hello(&self, follower: i32, leader: i32) -> Hello {

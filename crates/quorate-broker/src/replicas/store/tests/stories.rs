@@ -476,6 +476,26 @@ fn a_log_is_described_as_durable_before_assign_returns() {
     node.storage.assign(&idle).unwrap();
     let log = idle.description.as_ref().unwrap().get().unwrap();
     assert!(log.is_durable && log.last_epochs[0].end == Offset(1));
+    assert!(log.max_unsynced_entries > 0);
+
+    // Deleted files must not pass for the loss of an unsynced batch.
+    let node = cluster.node(B);
+    let mut idle =
+        conformance::assignment(partition(), &node.directory, NodeId(B), &[], LeaderEpoch(1));
+    idle.description = Some(Arc::default());
+    node.storage.assign(&idle).unwrap();
+    assert_eq!(idle.description.unwrap().get().unwrap().max_unsynced_entries, 0);
+}
+
+#[test]
+fn a_leader_that_a_forced_election_has_bypassed_does_not_judge_later_tokens() {
+    let mut cluster = Cluster::new(&[A]);
+    cluster.elect(&[B]);
+    let token = cluster.commit(B, id(1, 1), "x");
+
+    let read = cluster.read(A, Freshness::After(token), 0);
+    cluster.advance(10_100);
+    assert_eq!(cluster.error(read), Some(StoreError::TimedOut));
 }
 
 #[test]
