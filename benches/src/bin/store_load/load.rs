@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
-use quorate::routing::{Route, Routes};
+use quorate::routing::{Retry, Route, Routes};
 use quorate::store::WriteIds;
 use quorate::types::Offset;
 use quorate_benches::duration_stats::DurationStats;
@@ -164,7 +164,7 @@ impl Load {
         let operation = &operation;
         let attempt = |route| async move {
             match self.send(route, operation.clone()).await {
-                Ok(Response::Failed { is_retriable: true, reason }) => Err(reason),
+                Ok(Response::Failed { is_retriable: true, reason }) => Err(Retry::because(reason)),
                 Ok(Response::Failed { reason, .. }) => Ok(Err(anyhow!(reason))),
                 result => Ok(result),
             }
