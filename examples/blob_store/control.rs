@@ -13,6 +13,14 @@ use serde::{Deserialize, Serialize};
 /// The buckets by their names. Each bucket is a topic of the same name.
 pub const BUCKETS: Table<String, Bucket> = Table::new("buckets");
 
+/// The topics of the buckets that expire, by [`expiry_key`].
+const EXPIRIES: Table<String, TopicId> = Table::new("expiries");
+
+/// The zeros make the keys sort by their times.
+fn expiry_key(time: WallTime, name: &str) -> String {
+    format!("{:020}/{name}", time.0.max(0))
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Bucket {
     pub topic: TopicId,
@@ -41,10 +49,19 @@ impl Manager for Buckets {
         match request {
             BucketRequest::Put { name, expires_at } => {
                 let spec = TopicSpec::new(&name, 4, 3).with_config("min.insync.replicas", "2");
-                let topic = match tx.get(BUCKETS, &name)? {
+                let old = tx.get(BUCKETS, &name)?;
+                let topic = match &old {
                     Some(bucket) => bucket.topic,
                     None => tx.create_topic(&spec)?,
                 };
+
+                let old_time = old.and_then(|bucket| bucket.expires_at);
+                if let Some(time) = old_time.filter(|time| Some(*time) != expires_at) {
+                    tx.remove(EXPIRIES, &expiry_key(time, &name))?;
+                }
+                if let Some(time) = expires_at {
+                    tx.put_for_topic(EXPIRIES, topic, &expiry_key(time, &name), &topic)?;
+                }
                 tx.put_for_topic(BUCKETS, topic, &name, &Bucket { topic, expires_at })?;
                 Ok(topic)
             }
@@ -61,14 +78,12 @@ impl Manager for Buckets {
     /// Deletes the buckets that have expired.
     fn tick(&self, tx: &mut Tx<'_>) -> Result<(), ApiError> {
         let image = tx.image().clone();
-        let now = tx.wall_time();
+        let now = expiry_key(tx.wall_time(), "");
 
-        // An entry that this version cannot decode must not stop the others. The limit keeps the
-        // tick within one batch.
-        let buckets = BUCKETS.iter(&image).flatten().map(|(_, bucket)| bucket);
-        let expired = buckets.filter(|bucket| bucket.expires_at.is_some_and(|time| time <= now));
-        for bucket in expired.take(100) {
-            tx.delete_topic(bucket.topic)?;
+        // The range skips the buckets that are not due. An entry that this version cannot decode
+        // must not stop the others. The limit keeps the tick within one batch.
+        for (_, topic) in EXPIRIES.range(&image, ..now.as_str()).flatten().take(100) {
+            tx.delete_topic(topic)?;
         }
         Ok(())
     }

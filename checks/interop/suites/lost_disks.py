@@ -184,7 +184,7 @@ class LostDisksSuite:
         self.wait_for_advice()
 
         out = self.quorate(1, "topics elect --execute", "As a last resort")
-        options = re.findall(r"^    (unread --partition 0 .*)$", out, re.MULTILINE)
+        options = re.findall(r"^    quorate topics elect (unread --partition 0 .*) --execute ", out, re.MULTILINE)
         check(options == [f"unread --partition 0 --winner {COMPLETE}"], out)
         self.quorate(0, f"topics elect {options[0]} --execute")
         self.start_brokers(BEHIND)

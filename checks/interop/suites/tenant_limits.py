@@ -1,4 +1,4 @@
-"""Valid requests of a user without rights on the cluster, scaled in every field, against a full controller."""
+"""Valid requests of users and administrators, scaled in every field, against a full controller."""
 
 import collections
 import itertools
@@ -127,7 +127,7 @@ def growth(name, count):
 
 
 class TenantLimitsSuite:
-    """No request of a user without rights on the cluster makes a round long, or a node much larger than its metadata."""
+    """No request of a user or an administrator makes a round long, or a node much larger than its metadata."""
 
     NAME = "tenant-limits"
     CONTROLLER_KINDS = ("quorate",)
@@ -420,7 +420,7 @@ class TenantLimitsSuite:
 
         pinger = Pinger(self.connect("admin", at))
         began = time.monotonic()
-        with self.connect(at=at) as client:
+        with self.connect(build.user, at) as client:
             sent_at = time.monotonic()
             has_response = bool(client.exchange([frame]))
             took = time.monotonic() - sent_at
@@ -433,7 +433,7 @@ class TenantLimitsSuite:
         affordable = min(MAX_REPEATED_BYTES / len(frame), 0.4 / (time.monotonic() - began))
         repeats = min(REPEATS, int(patience * affordable))
         if repeats > 1:
-            with self.connect(at=at) as client:
+            with self.connect(build.user, at) as client:
                 client.exchange([frame] * repeats)
 
         slowest = pinger.finish()
@@ -443,7 +443,7 @@ class TenantLimitsSuite:
     def try_scalings(self, builds, at):
         pings = {}
         for build in builds:
-            with self.connect(at=at) as client:
+            with self.connect(build.user, at) as client:
                 response = client.call(build.api, build(self.store))
             check(not error_codes(response), f"the unscaled {build.__name__} is invalid: {str(response)[:500]}")
 
@@ -467,7 +467,12 @@ class TenantLimitsSuite:
         needs=["stored_values", "workers"],
     )
     def controller_requests(self):
-        return self.try_scalings([build for build in REQUESTS[:-1] if "controller" in build.at], "controller")
+        builds = [build for build in REQUESTS[:-1] if "controller" in build.at and not build.user]
+        return self.try_scalings(builds, "controller")
+
+    @step("the same with the requests of an administrator", needs=["stored_values"])
+    def administrator_requests(self):
+        return self.try_scalings([build for build in REQUESTS if build.user], "controller")
 
     @step("the same at the library broker", needs=["shared_configs", "stored_values", "workers"])
     def broker_requests(self):

@@ -1,4 +1,4 @@
-"""A valid request of each API that a user without rights on the cluster may send, and the ways to scale it.
+"""A valid request of each API that a user or an administrator may send, and the ways to scale it.
 
 Each request is a function of a `Store`. With the defaults of its arguments it must succeed. `scaled` lists larger
 values for the arguments, and the suite tries each of them alone and in each pair. The names of counts end in `_count`;
@@ -24,12 +24,13 @@ OPENED, CLOSED, FAILED = 0, 1, 3
 REQUESTS = []
 
 
-def scaled(api, at=("controller",), max_bytes=2 << 20, more_cases=(), **scales):
-    """Registers a request for the servers in `at`. `more_cases` scale more than two arguments."""
+def scaled(api, at=("controller",), max_bytes=2 << 20, more_cases=(), user=None, **scales):
+    """Registers a request for the servers in `at`. `more_cases` scale more than two arguments.
+    `user` sends it, if it needs rights on the cluster."""
 
     def register(build):
         build.api, build.at, build.max_bytes, build.scales = api, at, max_bytes, scales
-        build.more_cases = list(more_cases)
+        build.more_cases, build.user = list(more_cases), user
         REQUESTS.append(build)
         return build
 
@@ -354,6 +355,62 @@ def fetch_snapshot(store, partition_count=1, size=1024):
     partition = {"currentLeaderEpoch": store.leader_epoch, "snapshotId": store.latest_snapshot()}
     topic = {"name": "__cluster_metadata", "partitions": Many(partition_count, lambda _: partition)}
     return {"maxBytes": size, "topics": [topic]}
+
+
+def named_partitions(topic_count, partition_count, name, key, partition):
+    partitions = Many(partition_count, partition)
+    return Many(topic_count, lambda at: {key: f"t-large-{at}".ljust(name, "x"), "partitions": partitions})
+
+
+PARTITION_SCALES = {"topic_count": [MOST], "partition_count": [30_000, MOST], "name": [LONGEST]}
+
+
+@scaled("ElectLeaders", user="admin", kind=[1], **PARTITION_SCALES)
+def elect_leaders(store, topic_count=1, partition_count=0, name=0, kind=0):
+    topics = named_partitions(topic_count, partition_count, name, "topic", int)
+    return {"electionType": kind, "topicPartitions": topics, "timeoutMs": 120_000}
+
+
+@scaled("AlterPartitionReassignments", max_bytes=10 << 20, user="admin", replica_count=[MOST], **PARTITION_SCALES)
+def reassign(store, topic_count=1, partition_count=0, name=0, replica_count=1):
+    """The replicas are on no registered broker, so nothing moves."""
+    replicas = Many(replica_count, lambda at: 1_000_000 + at)
+    topics = named_partitions(
+        topic_count, partition_count, name, "name", lambda index: {"partitionIndex": index, "replicas": replicas}
+    )
+    return {"topics": topics, "timeoutMs": 120_000}
+
+
+@scaled("ListPartitionReassignments", user="admin", **PARTITION_SCALES)
+def list_reassignments(store, topic_count=1, partition_count=1, name=0):
+    indexes = Many(partition_count, int)
+    topics = Many(topic_count, lambda at: {"name": f"t-large-{at}".ljust(name, "x"), "partitionIndexes": indexes})
+    return {"topics": topics, "timeoutMs": 120_000}
+
+
+@scaled("AlterClientQuotas", user="admin", entry_count=[MOST], name=[LONGEST], key_count=[MOST], key=[LONGEST])
+def alter_quotas(store, entry_count=1, name=0, key_count=1, key=0):
+    changes = Many(key_count, lambda _: {"key": "producer_byte_rate".ljust(key, "x"), "value": 1024.0})
+
+    def entry(at):
+        return {"entity": [{"entityType": "user", "entityName": f"q{at}".ljust(name, "x")}], "ops": changes}
+
+    return {"entries": Many(entry_count, entry), "validateOnly": True}
+
+
+def acl_filter(name):
+    any_acl = {"resourceTypeFilter": 1, "patternTypeFilter": 2, "operation": 1, "permissionType": 1, "hostFilter": None}
+    return any_acl | {"resourceNameFilter": "x" * name, "principalFilter": "User:nobody"}
+
+
+@scaled("DescribeAcls", user="admin", name=[LONGEST], is_for_all=[True])
+def describe_acls(store, name=1, is_for_all=False):
+    return acl_filter(name) | ({"resourceNameFilter": None, "principalFilter": None} if is_for_all else {})
+
+
+@scaled("DeleteAcls", user="admin", filter_count=[1000, MOST], name=[LONGEST])
+def delete_acls(store, filter_count=1, name=1):
+    return {"filters": Many(filter_count, lambda _: acl_filter(name))}
 
 
 @scaled("DeleteTopics", topic_count=[4900, MOST], topics=["padded", "shards", "missing"], name=[LONGEST], by_id=[True])

@@ -32,6 +32,7 @@ impl Info {
         let settings = load_settings(self.config.as_deref(), &[])?;
         settings.warnings().iter().for_each(output::print_error);
         let controller = ControllerSettings::new(&settings)?;
+        settings.ipv4_only_warnings(&controller).iter().for_each(output::print_error);
 
         let mut problems = Vec::new();
         let mut found = Vec::new();

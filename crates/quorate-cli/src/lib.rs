@@ -39,6 +39,7 @@ mod password;
 mod recover;
 mod remote;
 mod settings_source;
+mod shell;
 mod show_settings;
 mod snapshot;
 mod start;

@@ -10,7 +10,7 @@
 
 use std::borrow::Cow;
 use std::fmt::{Display, Write as _};
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, BufWriter, ErrorKind, Write as _};
 use std::path::Path;
 use std::process::exit;
 
@@ -92,16 +92,37 @@ fn print_error_lines(text: &str) {
     let _ = io::stderr().write_all(escape_invisible_lines(&text).as_bytes());
 }
 
-/// Prints a value as indented JSON.
+/// Prints a value as indented JSON, without a copy of the text in memory.
 pub fn print_json<T: Serialize + ?Sized>(value: &T) {
-    print_text(to_indented_json(value) + "\n");
+    let mut out = Escaping(BufWriter::new(io::stdout().lock()));
+    let printed = serde_json::to_writer_pretty(&mut out, value).map_err(io::Error::from);
+    exit_on_print_error(printed.and_then(|()| writeln!(out)).and_then(|()| out.flush()));
+}
+
+/// Escapes the invisible characters of each write, which must be whole characters.
+struct Escaping<W>(W);
+
+impl<W: io::Write> io::Write for Escaping<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if bytes.iter().all(|byte| matches!(byte, b' '..=b'~' | b'\n')) {
+            return self.0.write(bytes);
+        }
+        self.0.write_all(escape_invisible_lines(&String::from_utf8_lossy(bytes)).as_bytes())?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
 }
 
 /// Prints a text with its line breaks.
 pub fn print_text(text: impl Display) {
-    let text = escape_invisible_lines(&text.to_string());
-    let mut out = io::stdout().lock();
-    let printed = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+    let mut out = Escaping(io::stdout().lock());
+    exit_on_print_error(out.write_all(text.to_string().as_bytes()).and_then(|()| out.flush()));
+}
+
+fn exit_on_print_error(printed: io::Result<()>) {
     match printed {
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::BrokenPipe => exit(0),

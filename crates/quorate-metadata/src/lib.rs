@@ -90,6 +90,8 @@ mod recovery;
 mod safe_defaults;
 pub mod shards;
 mod snapshot;
+#[cfg(feature = "serde")]
+mod string_keys;
 mod table_error;
 mod topic_name;
 mod topics;
@@ -140,6 +142,7 @@ pub mod __private {
     pub use crate::shards::table_records::{
         deleted_topic_record, recovery_lease_wait_record, shard_failure_record,
     };
+    pub use crate::snapshot::excerpt::excerpt;
     pub use crate::topics::partition_selection::{SelectionChunk, SelectionPosition, select_chunk};
 }
 

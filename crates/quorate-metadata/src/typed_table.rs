@@ -3,6 +3,7 @@
 use std::borrow::Borrow;
 use std::fmt;
 use std::marker::PhantomData;
+use std::ops::RangeBounds;
 
 use bytes::Bytes;
 use quorate_protocol::records::TableEntryRecord;
@@ -10,8 +11,9 @@ use quorate_types::{TopicId, Uuid};
 use serde_core::Serialize;
 use serde_core::de::DeserializeOwned;
 
+use crate::string_keys::{candidates, open_json};
 use crate::unknown_fields::with_unknown_fields;
-use crate::{Change, Delta, MetadataImage, TableError, TableValue};
+use crate::{Change, Delta, MetadataImage, TableError, TableKey, TableValue};
 
 /// The maximum size of an encoded key in bytes.
 const MAX_KEY_BYTES: usize = 4 * 1024;
@@ -113,9 +115,43 @@ where
     /// Iterates over all entries, sorted by the JSON text of their keys. For example, 10 comes
     /// before 9. An entry that cannot be decoded yields an error, and the iteration continues.
     pub fn iter(self, image: &MetadataImage) -> impl Iterator<Item = Result<(K, V), TableError>> {
-        image.tables().entries(self.name).map(move |(key, value)| {
-            Ok((self.decode(&key.key, &key.key)?, self.decode(&key.key, &value.bytes)?))
-        })
+        image.tables().entries(self.name).map(move |entry| self.decode_entry(entry))
+    }
+
+    /// Like [`iter`](Self::iter), for the string keys that begin with `prefix`. The other entries
+    /// cost no time.
+    pub fn with_prefix<'a>(
+        self,
+        image: &'a MetadataImage,
+        prefix: &str,
+    ) -> impl Iterator<Item = Result<(K, V), TableError>> + use<'a, K, V>
+    where
+        K: Borrow<str>,
+    {
+        let entries = image.tables().entries_with_prefix(self.name, &open_json(prefix));
+        entries.map(move |entry| self.decode_entry(entry))
+    }
+
+    /// Like [`iter`](Self::iter), for the string keys in a range, such as `"a".."b"`. The other
+    /// entries cost no time. Strings compare character by character, so pad numbers with zeros:
+    /// `format!("{number:020}")`.
+    ///
+    /// The entries come in the order of their keys, unless a key contains a space, `!`, `"`, `\` or
+    /// a control character.
+    pub fn range<'a, R: RangeBounds<&'a str>>(
+        self,
+        image: &'a MetadataImage,
+        range: R,
+    ) -> impl Iterator<Item = Result<(K, V), TableError>> + use<'a, K, V, R>
+    where
+        K: Borrow<str>,
+    {
+        let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
+        let is_in_range = move |key: &K| RangeBounds::<str>::contains(&bounds, key.borrow());
+        let entries = candidates(image.tables(), self.name, bounds).filter(move |(key, _)| {
+            self.decode(&key.key, &key.key).ok().is_none_or(|key| is_in_range(&key))
+        });
+        entries.map(move |entry| self.decode_entry(entry))
     }
 
     /// Builds the record that sets the value of a key. The table changes only when that record is
@@ -200,6 +236,10 @@ where
                 Err(TableError::InvalidKey { table: self.name, reason: error.to_string() })
             }
         }
+    }
+
+    fn decode_entry(self, (key, value): (&TableKey, &TableValue)) -> Result<(K, V), TableError> {
+        Ok((self.decode(&key.key, &key.key)?, self.decode(&key.key, &value.bytes)?))
     }
 
     /// Decodes the key or the value of the entry with that key.

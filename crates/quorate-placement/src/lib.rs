@@ -71,7 +71,7 @@ mod topic;
 
 pub use label::{InvalidPlacementConfig, LabelPlacer};
 pub use placer::{InvalidPlacement, PlacementError, PlacementSpec, ReplicaPlacer, UsableBroker};
-pub use rules::RuleViolations;
+pub use rules::{RuleCheck, RuleViolations};
 pub use striped::StripedPlacer;
 pub use topic::{TopicDescriber, TopicDescription};
 

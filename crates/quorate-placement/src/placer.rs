@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_types::{DirectoryId, NodeId, Rng};
 
-use crate::rules::RuleViolations;
+use crate::rules::{RuleCheck, RuleViolations};
 use crate::topic::TopicDescriber;
 
 /// A policy that chooses the brokers of new partitions, and whose rules hold when replicas move
@@ -54,6 +54,15 @@ pub trait ReplicaPlacer: Send + Sync {
     ) -> Option<RuleViolations> {
         let _ = (topic, replicas);
         None
+    }
+
+    /// Returns [`check_rules`](Self::check_rules) for one topic, as a function. The default calls
+    /// that method.
+    ///
+    /// The planner checks millions of lists. Implement this method only if reading the topic's
+    /// rules takes much longer than applying them, and return the same results.
+    fn read_rules<'a>(&'a self, topic: &'a dyn TopicDescriber) -> RuleCheck<'a> {
+        Box::new(move |replicas| self.check_rules(topic, replicas))
     }
 
     /// For each of the `workers`, the count of [`check_rules`](Self::check_rules) for a shard that

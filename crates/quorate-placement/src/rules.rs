@@ -2,6 +2,12 @@
 
 use std::fmt::Display;
 
+use crate::placer::UsableBroker;
+
+/// Checks the replicas of a partition against the rules of one topic; see
+/// [`ReplicaPlacer::read_rules`](crate::ReplicaPlacer::read_rules).
+pub type RuleCheck<'a> = Box<dyn Fn(&[&UsableBroker]) -> Option<RuleViolations> + 'a>;
+
 /// How often the replicas of a partition violate a placer's rules, and why. The default has no
 /// violation, keeps the replicas spread over the racks, and allocates nothing.
 ///

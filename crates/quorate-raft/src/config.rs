@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
+use quorate_types::__private::MAX_TIMEOUT;
 use quorate_types::{Endpoint, KRaftVersion, ReplicaKey, VersionRange};
 
 use crate::DiskReplacement;
-
-/// The upper limit for timeouts: practically infinite, but small enough to be multiplied.
-const MAX_DURATION: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// The identity and the timeouts of a node. [`Config::new`] uses Kafka's defaults.
 ///
@@ -136,9 +134,9 @@ impl Config {
         for timeout in
             [&mut self.election_timeout, &mut self.fetch_timeout, &mut self.request_timeout]
         {
-            *timeout = (*timeout).clamp(Duration::from_millis(1), MAX_DURATION);
+            *timeout = (*timeout).clamp(Duration::from_millis(1), MAX_TIMEOUT);
         }
-        self.failover_election_delay = self.failover_election_delay.min(MAX_DURATION);
+        self.failover_election_delay = self.failover_election_delay.min(MAX_TIMEOUT);
         self.max_unflushed_appends = self.max_unflushed_appends.max(1);
         self.max_snapshot_fetch_bytes = self.max_snapshot_fetch_bytes.max(1);
         self

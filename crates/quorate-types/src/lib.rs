@@ -64,6 +64,7 @@ pub use voters::{Endpoint, ReplicaKey, VersionRange, Voter, VoterSet};
 pub mod __private {
     pub use crate::recovery_margins::{RecoveryMargins, clock_epoch, recovery_start};
     pub use crate::text::{REJOIN_ADVICE, shorten, shorten_name};
+    pub use crate::time::MAX_TIMEOUT;
 }
 
 /// Runs the code in the README as a doctest.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_client::{Client, ClientError, ConnectionConfig};
 use quorate_runtime::ClientSecurity;
+use quorate_types::__private::MAX_TIMEOUT;
 
 /// What the `with_` methods of a client have set.
 #[derive(Debug, Clone, Default)]
@@ -19,7 +20,7 @@ impl ClientOptions {
     pub(crate) fn connection_config(&self) -> ConnectionConfig {
         let mut config = self.client_security.connection_config();
         config.cluster_id.clone_from(&self.cluster_id);
-        if let Some(timeout) = self.timeout {
+        if let Some(timeout) = self.timeout.map(|timeout| timeout.min(MAX_TIMEOUT)) {
             config.connect_timeout = timeout;
             config.request_timeout = timeout;
         }

@@ -36,6 +36,7 @@ use quorate_runtime::{Clock, os_seeded_rng};
 use self::sources::SurvivingLog;
 use crate::output;
 use crate::settings_source::load_settings;
+use crate::shell::shell_quote;
 
 /// The bytes between two lines about the progress.
 const PROGRESS_BYTES: u64 = 8 * 1024 * 1024;
@@ -133,7 +134,7 @@ impl Recover {
         let mut sources = [Some(&images.chosen), images.replaced.as_ref()].into_iter().flatten();
         if let Some(delay) = sources.find_map(|image| image.balancer_settings().replace_after) {
             let delay = delay.as_millis();
-            let address = Address::from(controller.endpoint());
+            let address = shell_quote(&Address::from(controller.endpoint()).to_string());
             output::print_report(format_args!(
                 "The repair of replicas is switched off, because the recovered ISRs may be stale. When all brokers\n\
                  that still exist follow the recovered log, run this, with --command-config if the listener is secured:\n  \

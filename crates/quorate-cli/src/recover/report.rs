@@ -15,6 +15,7 @@ use quorate_node::recovery::RecoveryPlan;
 use super::sources::SurvivingLog;
 use crate::output::{escape_invisible, escape_path};
 use crate::remote::format_table;
+use crate::shell::{shell_path, shell_quote};
 
 const BACKUP_WARNING: &str = "\
 WARNING: the cluster goes back to the time of the backup.
@@ -148,7 +149,7 @@ pub fn next_steps_text(
         "Running brokers go on. If the controller logs that one has a newer log, recover again with its directory."
     };
 
-    let cluster_id = escape_invisible(cluster_id);
+    let cluster_id = shell_quote(&escape_invisible(cluster_id));
     if has_manager {
         return format!(
             "\nRecovered. The cluster has a manager or workers, so all controllers must run in your program. If it has no\n\
@@ -180,7 +181,7 @@ pub fn next_steps_text(
               quorate start FILE\n     \
               quorate quorum add --config FILE --bootstrap-controller HOST:PORT\n\
          Do not run `quorate recover` for them: each would be a quorum of its own.",
-        escape_path(config)
+        escape_invisible(&shell_path(config))
     )
 }
 
@@ -189,7 +190,7 @@ pub fn owner_of_files_text(directory: &Path) -> String {
     let user = fs::metadata(directory.join(file_names::META_PROPERTIES)).map(|file| file.uid());
     let user =
         user.map_or_else(|_| "this user".to_owned(), |id| format!("the user with the id {id}"));
-    let directory = directory.display();
+    let directory = shell_path(directory);
     format!(
         "Only {user} can read the files. If the controller runs as another one: chown -R USER: {directory}"
     )

@@ -1,5 +1,4 @@
-//! `quorate acls`: lists access control entries, and adds or removes those of topics and of the
-//! cluster.
+//! `quorate acls`: lists access control entries, and adds or removes them.
 
 use std::net::IpAddr;
 
@@ -30,7 +29,7 @@ pub struct Acls {
 enum Command {
     /// List all ACLs.
     List(ClientArgs),
-    /// Allow or deny an operation on a topic or on the cluster.
+    /// Allow or deny an operation on a topic, a group, a transactional id or the cluster.
     Add(Entry),
     /// Remove the ACL that `add` has created with the same options.
     Remove(Entry),
@@ -51,6 +50,18 @@ struct Entry {
     /// All topics whose names begin with this text.
     #[arg(long, value_name = "TEXT", group = "resource")]
     topic_prefix: Option<String>,
+    /// The consumer group, or * for all groups.
+    #[arg(long, group = "resource")]
+    group: Option<String>,
+    /// All groups whose names begin with this text.
+    #[arg(long, value_name = "TEXT", group = "resource")]
+    group_prefix: Option<String>,
+    /// The transactional id, or * for all.
+    #[arg(long, value_name = "ID", group = "resource")]
+    transactional_id: Option<String>,
+    /// All transactional ids that begin with this text.
+    #[arg(long, value_name = "TEXT", group = "resource")]
+    transactional_id_prefix: Option<String>,
     /// The cluster.
     #[arg(long, group = "resource")]
     cluster: bool,
@@ -142,12 +153,18 @@ impl Entry {
             bail!("no client has the principal {:?}; write User:{}", self.principal, name.trim());
         }
 
-        let literal = self.topic.as_deref().filter(|topic| *topic != "*");
-        if let Some(name) =
-            literal.or(self.topic_prefix.as_deref()).filter(|name| name.contains(['*', ',']))
-        {
+        // Only a topic's name cannot contain a comma.
+        let (resource_type, pattern_type, name) = self.resource();
+        let is_wildcard = pattern_type == PatternType::LITERAL && name == "*";
+        let has_comma = resource_type == ResourceType::TOPIC && name.contains(',');
+        if has_comma || (name.contains('*') && !is_wildcard) {
+            let (noun, all) = match resource_type {
+                ResourceType::TOPIC => ("topic", "topics"),
+                ResourceType::GROUP => ("group", "groups"),
+                _ => ("transactional-id", "ids"),
+            };
             bail!(
-                "no topic matches {name:?}; give one name, --topic '*' for all topics, or --topic-prefix without a *"
+                "no {noun} matches {name:?}; give one name, --{noun} '*' for all {all}, or --{noun}-prefix without a *"
             );
         }
         Ok(())
@@ -194,12 +211,23 @@ impl Entry {
         Ok(())
     }
 
+    fn resource(&self) -> (ResourceType, PatternType, &str) {
+        let options = [
+            (ResourceType::TOPIC, PatternType::LITERAL, &self.topic),
+            (ResourceType::TOPIC, PatternType::PREFIXED, &self.topic_prefix),
+            (ResourceType::GROUP, PatternType::LITERAL, &self.group),
+            (ResourceType::GROUP, PatternType::PREFIXED, &self.group_prefix),
+            (ResourceType::TRANSACTIONAL_ID, PatternType::LITERAL, &self.transactional_id),
+            (ResourceType::TRANSACTIONAL_ID, PatternType::PREFIXED, &self.transactional_id_prefix),
+        ];
+        let given = options
+            .into_iter()
+            .find_map(|(kind, pattern, name)| Some((kind, pattern, name.as_deref()?)));
+        given.unwrap_or((ResourceType::CLUSTER, PatternType::LITERAL, CLUSTER_NAME))
+    }
+
     fn to_wire(&self) -> AclCreation {
-        let (resource_type, pattern_type, name) = match (&self.topic, &self.topic_prefix) {
-            (Some(name), _) => (ResourceType::TOPIC, PatternType::LITERAL, name.as_str()),
-            (_, Some(prefix)) => (ResourceType::TOPIC, PatternType::PREFIXED, prefix.as_str()),
-            _ => (ResourceType::CLUSTER, PatternType::LITERAL, CLUSTER_NAME),
-        };
+        let (resource_type, pattern_type, name) = self.resource();
         let permission = if self.deny { AclPermission::DENY } else { AclPermission::ALLOW };
 
         AclCreation {

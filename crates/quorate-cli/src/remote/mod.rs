@@ -26,7 +26,7 @@ mod voters;
 
 use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use clap::Args;
@@ -34,14 +34,16 @@ use quorate::ClientSecurity;
 use quorate::admin::{AdminClient, AdminError};
 use quorate::client::blocking::Client;
 use quorate::client::{ClientError, ConnectionConfig, RetryBudget, RetryPolicy};
-use quorate::metadata::MetadataImage;
+use quorate::metadata::{MetadataImage, decode_snapshot};
+use quorate::protocol::extensions::{ConfirmedRead, Extension};
 use quorate::protocol::messages::{ApiRequest, DescribeClusterRequest, DescribeClusterResponse};
 use quorate::settings::{self, SettingsError};
-use quorate::types::{ErrorCode, NodeId};
+use quorate::types::{ErrorCode, NodeId, OffsetAndEpoch};
 use quorate_kafka_node::error_text;
 
 use self::expected_cluster::ExpectedCluster;
 use crate::output::escape_invisible;
+use crate::shell::{shell_path, shell_quote};
 
 /// The time between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -106,11 +108,6 @@ impl From<ClientError> for RemoteError {
     }
 }
 
-/// Quotes one argument of a command for a shell.
-fn shell_quote(word: &str) -> String {
-    format!("'{}'", word.replace('\'', r"'\''"))
-}
-
 impl ClientArgs {
     /// Whether requests are sent to controllers instead of brokers.
     pub fn uses_controllers(&self) -> bool {
@@ -122,14 +119,15 @@ impl ClientArgs {
         let kind = if self.uses_controllers() { "controller" } else { "server" };
         let mut arguments = format!("--bootstrap-{kind} {}", shell_quote(&self.servers()));
         if let Some(file) = &self.command_config {
-            arguments += &format!(" --command-config {}", shell_quote(&file.to_string_lossy()));
+            arguments += &format!(" --command-config {}", shell_path(file));
         }
         arguments
     }
 
     /// The timeout of a request.
     pub fn timeout(&self) -> Duration {
-        Duration::from_secs(self.timeout.max(1))
+        // The option takes any number, and a deadline must not overflow.
+        Duration::from_secs(self.timeout.clamp(1, u32::MAX.into()))
     }
 
     /// The timeout in milliseconds, for requests that contain it.
@@ -247,6 +245,33 @@ impl ClientArgs {
         self.read_metadata_of(&self.servers(), None)
     }
 
+    /// Like [`read_metadata`](Self::read_metadata), but the image may lack all other topics and all
+    /// configurations.
+    pub fn read_topics(&self, names: &[String]) -> anyhow::Result<MetadataImage> {
+        let started_at = Instant::now();
+        if let Some(excerpt) = self.request_excerpt(names) {
+            return Ok(excerpt);
+        }
+
+        // An observer works with all controllers and all topics, and explains a failure.
+        let rest =
+            self.timeout().saturating_sub(Duration::from_secs(started_at.elapsed().as_secs()));
+        let timeout = rest.max(Duration::from_secs(1));
+        let config = self.command_config.as_deref();
+        controller_args::read_metadata(&self.servers(), &self.cluster, config, timeout)
+    }
+
+    fn request_excerpt(&self, names: &[String]) -> Option<MetadataImage> {
+        let endpoint_type = DescribeClusterRequest::CONTROLLERS;
+        let mut request = DescribeClusterRequest { endpoint_type, ..Default::default() };
+        ConfirmedRead { topics: names.to_vec(), ..Default::default() }
+            .add_to(&mut request.unknown_tags);
+
+        let response = self.client().ok()?.send_to_controller(&request).ok()?;
+        let snapshot = ConfirmedRead::find_in(&response.unknown_tags)?.snapshot;
+        Some(decode_snapshot(OffsetAndEpoch::default(), &snapshot).ok()?.image)
+    }
+
     /// Reads the metadata of other servers, which are controllers. `config` replaces the file of
     /// `--command-config`.
     pub fn read_metadata_of(
@@ -254,10 +279,8 @@ impl ClientArgs {
         servers: &str,
         config: Option<&Path>,
     ) -> anyhow::Result<MetadataImage> {
-        // The option takes any number, and a deadline must not overflow.
-        let timeout = self.timeout().min(Duration::from_secs(u32::MAX.into()));
         let config = config.or(self.command_config.as_deref());
-        controller_args::read_metadata(servers, &self.cluster, config, timeout)
+        controller_args::read_metadata(servers, &self.cluster, config, self.timeout())
     }
 
     fn servers(&self) -> String {

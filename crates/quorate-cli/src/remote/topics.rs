@@ -1,11 +1,12 @@
 //! `quorate topics`: lists, describes, creates and deletes topics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use quorate::broker::cache::is_internal_topic;
 use quorate::metadata::shards::SINGLE_OWNER_CONFIG;
+use quorate::metadata::{MetadataImage, Topic};
 use quorate::protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
 use quorate::protocol::messages::delete_topics::DeleteTopicState;
 use quorate::protocol::messages::describe_topic_partitions::{
@@ -16,18 +17,20 @@ use quorate::protocol::messages::{
     CreateTopicsRequest, DeleteTopicsRequest, DescribeTopicPartitionsRequest, MetadataRequest,
 };
 use quorate::types::{ErrorCode, Uuid};
-use serde::Serialize;
-use serde_json::to_value;
+use serde::{Serialize, Serializer};
 
 use super::elect::Elect;
 use super::topic_image::{ShardedTopic, describe_replicas};
 use super::{ClientArgs, error_text, first_retriable_error, format_table, parse_setting};
 use crate::output;
 
+/// A page of DescribeTopicPartitions has at most this many partitions by default.
+const MAX_NAMES_PER_REQUEST: usize = 2_000;
+
 /// List, describe, create and delete topics, and bring offline partitions back.
 ///
-/// With --bootstrap-controller, `list`, `describe` and `delete` fetch all metadata. With ACLs, the
-/// principal then needs Read on the topic quorate:observer. To show or change the settings of a
+/// With --bootstrap-controller, `list`, `describe` and `delete` read the metadata log. With ACLs,
+/// the principal then needs Read on the topic quorate:observer. To show or change the settings of a
 /// topic, use `quorate configs`.
 #[derive(Debug, Args)]
 pub struct Topics {
@@ -160,9 +163,8 @@ impl ListTopics {
         if self.json {
             output::print_json(&names);
         } else {
-            for name in &names {
-                output::print_line(format_args!("{name}"));
-            }
+            let line = |name: &String| output::escape_invisible(name).into_owned() + "\n";
+            output::print_text(String::from_iter(names.iter().map(line)));
         }
         Ok(true)
     }
@@ -174,14 +176,7 @@ impl DescribeTopics {
             return self.describe_metadata();
         }
 
-        let names = if self.topics.is_empty() {
-            request_topic_names(&self.client)?.into_iter().map(|(name, _)| name).collect()
-        } else {
-            self.topics.clone()
-        };
-        let topics =
-            if names.is_empty() { Vec::new() } else { self.request_topic_descriptions(names)? };
-
+        let topics = self.request_topic_descriptions()?;
         let known =
             |topic: &DescribeTopicPartitionsResponseTopic| topic.error_code == ErrorCode::None;
         for topic in topics.iter().filter(|topic| !known(topic)) {
@@ -206,71 +201,88 @@ impl DescribeTopics {
 
     /// Describes the topics from the metadata of the controllers.
     fn describe_metadata(&self) -> anyhow::Result<bool> {
-        let image = self.client.read_metadata()?;
+        let image = match &self.topics[..] {
+            [] => self.client.read_metadata()?,
+            names => self.client.read_topics(names)?,
+        };
         let is_unknown = |name: &&String| image.topics().by_name(name).is_none();
         for name in self.topics.iter().filter(is_unknown) {
             output::print_error(format_args!("{name}: {}", ErrorCode::UnknownTopicOrPartition));
         }
 
-        let mut values = Vec::new();
-        for topic in image.topics().iter() {
-            if !self.topics.is_empty() && !self.topics.iter().any(|name| **name == **topic.name()) {
-                continue;
-            }
-            match (topic.is_single_owner(), self.json) {
-                (true, true) => values.push(to_value(ShardedTopic::new(&image, topic))?),
-                (true, false) => output::print_text(ShardedTopic::new(&image, topic).text()),
-                (false, true) => {
-                    values.push(to_value(topic_json(&describe_replicas(&image, topic)))?)
-                }
-                (false, false) => {
-                    let factor =
-                        topic.partition(0).map_or(0, |first| first.target_replicas().len());
-                    output::print_text(topic_text(&describe_replicas(&image, topic), factor));
-                }
-            }
-        }
+        let names = BTreeSet::from_iter(self.topics.iter().map(String::as_str));
+        let is_selected = |topic: &Topic<'_>| names.is_empty() || names.contains(&**topic.name());
+        let selected = image.topics().iter().filter(is_selected);
         if self.json {
-            output::print_json(&values);
+            output::print_json(&Vec::from_iter(selected.map(|topic| StoredTopic(&image, topic))));
+        } else {
+            selected.for_each(|topic| output::print_text(StoredTopic(&image, topic).text()));
         }
         Ok(!self.topics.iter().any(|name| is_unknown(&name)))
     }
 
-    /// Requests the descriptions page by page.
+    /// Requests the descriptions page by page, and sorts them by their names.
     fn request_topic_descriptions(
         &self,
-        mut names: Vec<String>,
     ) -> anyhow::Result<Vec<DescribeTopicPartitionsResponseTopic>> {
-        names.sort();
-        let mut topics: Vec<DescribeTopicPartitionsResponseTopic> = Vec::new();
-        let mut cursor = None;
-        loop {
-            let request = DescribeTopicPartitionsRequest {
-                topics: names
-                    .iter()
-                    .map(|name| TopicRequest { name: name.clone(), ..Default::default() })
-                    .collect(),
-                cursor: cursor.clone(),
-                ..Default::default()
-            };
-            let response = self.client.send_with_retries(&request, |_| ErrorCode::None)?;
+        // A request without names describes all topics. Each page repeats the names.
+        let names = Vec::from_iter(BTreeSet::from_iter(&self.topics));
+        let all = names.is_empty().then_some(&names[..]);
 
-            for topic in response.topics {
-                // A topic can continue on the next page.
-                match topics.last_mut().filter(|last| last.name == topic.name) {
-                    Some(last) => last.partitions.extend(topic.partitions),
-                    None => topics.push(topic),
+        let mut topics = BTreeMap::<_, DescribeTopicPartitionsResponseTopic>::new();
+        for names in names.chunks(MAX_NAMES_PER_REQUEST).chain(all) {
+            let named =
+                |name: &&String| TopicRequest { name: (*name).clone(), ..Default::default() };
+            let topics_of_request = names.iter().map(named).collect();
+            let mut request =
+                DescribeTopicPartitionsRequest { topics: topics_of_request, ..Default::default() };
+            loop {
+                let response = self.client.send_with_retries(&request, |_| ErrorCode::None)?;
+
+                // A topic can continue on the next page, and denied topics end every page.
+                for topic in response.topics {
+                    match topics.get_mut(&topic.name) {
+                        Some(known) if topic.error_code.is_none() => {
+                            known.partitions.extend(topic.partitions)
+                        }
+                        _ => drop(topics.insert(topic.name.clone(), topic)),
+                    }
                 }
-            }
 
-            if response.next_cursor.is_none() {
-                return Ok(topics);
+                if response.next_cursor.is_none() {
+                    break;
+                }
+                if response.next_cursor == request.cursor {
+                    bail!("the server has returned the same page twice");
+                }
+                request.cursor = response.next_cursor;
             }
-            if response.next_cursor == cursor {
-                bail!("the server has returned the same page twice");
-            }
-            cursor = response.next_cursor;
         }
+        Ok(topics.into_values().collect())
+    }
+}
+
+/// A topic in the metadata, which is described only while it is printed.
+struct StoredTopic<'a>(&'a MetadataImage, Topic<'a>);
+
+impl StoredTopic<'_> {
+    fn text(&self) -> String {
+        let StoredTopic(image, topic) = *self;
+        if topic.is_single_owner() {
+            return ShardedTopic::new(image, topic).text();
+        }
+        let factor = topic.partition(0).map_or(0, |first| first.target_replicas().len());
+        topic_text(&describe_replicas(image, topic), factor)
+    }
+}
+
+impl Serialize for StoredTopic<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let StoredTopic(image, topic) = *self;
+        if topic.is_single_owner() {
+            return ShardedTopic::new(image, topic).serialize(serializer);
+        }
+        topic_json(&describe_replicas(image, topic)).serialize(serializer)
     }
 }
 
@@ -462,7 +474,7 @@ impl DeleteTopics {
 
     fn look_up_ids(&self) -> anyhow::Result<BTreeMap<String, Result<Uuid, ErrorCode>>> {
         if self.client.uses_controllers() {
-            let image = self.client.read_metadata()?;
+            let image = self.client.read_topics(&self.topics)?;
             let ids = self.topics.iter().map(|name| {
                 let id = image.topics().by_name(name).map(|topic| topic.id().0);
                 (name.clone(), id.ok_or(ErrorCode::UnknownTopicOrPartition))

@@ -5,7 +5,9 @@ use std::fmt::Write;
 
 use quorate::metadata::directory::StoredMetadata;
 use quorate::metadata::shards::{ShardPhase, describe_reserved_entry};
-use quorate::metadata::{BrokerRegistration, MetadataImage, RegisteredListener, Topic};
+use quorate::metadata::{
+    BrokerRegistration, ConfigResource, MetadataImage, RegisteredListener, Topic,
+};
 use quorate::types::{Endpoint, NodeId};
 use serde::Serialize;
 
@@ -323,12 +325,5 @@ fn topic_configs<'a>(
     image: &'a MetadataImage,
     topic: Topic<'_>,
 ) -> impl Iterator<Item = (&'a str, &'a str)> {
-    let name = topic.name().clone();
-    image
-        .configs()
-        .iter()
-        .filter(move |(resource, ..)| {
-            resource.kind == quorate::metadata::ConfigKind::TOPIC && resource.name == name
-        })
-        .map(|(_, name, value)| (name, value))
+    image.configs().entries(&ConfigResource::topic(topic.name().clone()))
 }

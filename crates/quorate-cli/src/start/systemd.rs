@@ -13,10 +13,14 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+use std::time::Duration;
 
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_node::events::NodeEvent;
 use tracing::warn;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Sends notifications to the socket in `NOTIFY_SOCKET`, or does nothing without that variable.
 #[derive(Clone)]
@@ -49,11 +53,32 @@ impl Notifier {
         Notifier { socket: socket.map(Arc::new), phase: Arc::new(Mutex::new(Phase::Starting)) }
     }
 
-    /// Reports that the start has succeeded.
+    /// Reports that the start has succeeded. systemd kills a service whose report is lost, so a
+    /// thread repeats the report while systemd's queue is full.
     pub fn notify_ready(&self) {
-        if let Err(error) = self.send("READY=1") {
+        if self.try_notify_ready() {
+            return;
+        }
+
+        let notifier = self.clone();
+        let retries = thread::Builder::new().name("notify".to_owned()).spawn(move || {
+            while !notifier.try_notify_ready() {
+                thread::sleep(RETRY_INTERVAL);
+            }
+        });
+        if let Err(error) = retries {
             warn!("cannot notify systemd of the start: {error}");
         }
+    }
+
+    /// Returns `false` if the report must be repeated.
+    fn try_notify_ready(&self) -> bool {
+        match self.send("READY=1") {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return false,
+            Err(error) => warn!("cannot notify systemd of the start: {error}"),
+            Ok(()) => {}
+        }
+        true
     }
 
     /// Sets the line that `systemctl status` shows until the controller reports an election or a

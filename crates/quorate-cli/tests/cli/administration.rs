@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 use quorate::client::ConnectionConfig;
 use quorate::client::blocking::Connection;
 use quorate::metadata::ConfigKind;
+use quorate::metadata::authorizer::AuthorizerConfig;
 use quorate::protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig,
 };
@@ -14,9 +15,9 @@ use quorate::sasl::ScramHash;
 use quorate::types::ErrorCode;
 
 use crate::audit::add_settings;
-use crate::cluster::start_broker;
+use crate::cluster::{start_broker, start_broker_with};
 use crate::embedded_controller::EmbeddedController;
-use crate::process::{CommandLine, wait_until};
+use crate::process::{CommandLine, run_quorate, wait_until};
 use crate::process_cluster::ProcessCluster;
 
 #[test]
@@ -68,6 +69,19 @@ fn the_steps_of_the_guides_work_at_the_controllers() {
         (&format!("acls remove {acl} --deny --host ::1"), 0, "removed"),
         (&format!("acls add {acl} --host ::ffff:10.0.0.1"), 0, "added"),
         (&format!("acls remove {acl} --host 10.0.0.1"), 0, "removed"),
+        // Consumers and transactional producers need more than topics.
+        ("acls add --principal User:w --operation Read --group a,b", 0, "added"),
+        ("acls add --principal User:w --operation Read --group-prefix app-", 0, "added"),
+        ("acls add --principal User:w --operation Write --transactional-id *", 0, "added"),
+        ("acls list", 0, "Group:a,b LITERAL User:w * ALLOW READ"),
+        ("acls list", 0, "Group:app- PREFIXED User:w * ALLOW READ"),
+        ("acls list", 0, "TransactionalId:* LITERAL User:w * ALLOW WRITE"),
+        ("acls add --principal User:w --operation Read --group app-*", 1, "--group-prefix"),
+        ("acls remove --principal User:w --operation Read --group a,b", 0, "removed"),
+        // A later broker with a controller's id must not inherit anything.
+        ("brokers drain 2", 1, "not registered"),
+        ("configs --node 2 --set quorate.mark=drain", 1, "is a controller"),
+        ("configs --node 2 --set quorate.weight=50", 1, "is a controller"),
         // Settings that nodes would ignore, or that only a broker can check.
         ("configs --cluster --set log.retention.ms=90d", 1, "log.retention.ms: its value must be"),
         ("configs --cluster --set log.retention.hours=1", 1, "set log.retention.ms instead"),
@@ -96,6 +110,40 @@ fn the_steps_of_the_guides_work_at_the_controllers() {
         let (code, text) = run(command);
         assert!(code == expected_code && text.contains(expected_text), "{command}: {code} {text}");
     }
+}
+
+#[test]
+fn a_topic_of_two_pages_is_described_once_beside_a_denied_topic() {
+    let mut cluster = ProcessCluster::new(true);
+    let authorizer = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
+                      allow.everyone.if.no.acl.found=true\n";
+    add_settings(&cluster, authorizer);
+    (1..=3).for_each(|id| cluster.start(id));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let mut authorizer = AuthorizerConfig::new([]);
+    authorizer.allow_everyone_if_no_acl_found = true;
+    let broker =
+        start_broker_with(&cluster, 5, &runtime, |spec| spec.with_authorizer_config(authorizer));
+
+    for command in [
+        "topics create a -p 1 -r 1 --if-not-exists",
+        "acls add --principal User:ANONYMOUS --operation All --topic a --deny",
+        "topics create b -p 2500 -r 1",
+    ] {
+        let run = || cluster.run(&Vec::from_iter(command.split(' ')));
+        assert!(wait_until(|| run().0 == Some(0)), "{:?}", run());
+    }
+    assert!(wait_until(|| broker.metadata().image.topics().by_name("b").is_some()));
+
+    let server = broker.address().to_string();
+    let command = ["topics", "describe", "b", "a", "b", "--json", "--bootstrap-server", &server];
+    let output = run_quorate(cluster.path(), &command);
+    let errors = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(errors.matches("a: TOPIC_AUTHORIZATION_FAILED").count(), 1, "{errors}");
+
+    let topics: Vec<serde_json::Value> = serde_json::from_slice(&output.stdout).unwrap();
+    let counts = topics.iter().map(|topic| topic["partitions"].as_array().unwrap().len());
+    assert_eq!(Vec::from_iter(counts), [2500]);
 }
 
 #[test]

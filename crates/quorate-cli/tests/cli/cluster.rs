@@ -215,6 +215,15 @@ pub fn start_broker(
     id: i32,
     runtime: &tokio::runtime::Runtime,
 ) -> DatalessBroker {
+    start_broker_with(cluster, id, runtime, |spec| spec)
+}
+
+pub fn start_broker_with(
+    cluster: &ProcessCluster,
+    id: i32,
+    runtime: &tokio::runtime::Runtime,
+    configure: impl FnOnce(BrokerSpec) -> BrokerSpec,
+) -> DatalessBroker {
     let clock = Clock::new();
     let path = cluster.path().join(format!("broker-{id}"));
     let node = NodeId(id);
@@ -230,7 +239,7 @@ pub fn start_broker(
     let bootstrap = ports.map(|port| Address::new("localhost", *port)).collect();
     let spec =
         BrokerSpec::formatted(node, CLUSTER_ID, path, bootstrap).with_listener(endpoint, listener);
-    runtime.block_on(DatalessBroker::start(spec)).unwrap()
+    runtime.block_on(DatalessBroker::start(configure(spec))).unwrap()
 }
 
 #[test]

@@ -493,6 +493,30 @@ fn systemd_is_notified_without_a_quorum_and_learns_the_leader_and_the_stop() {
     wait_for_notification(&socket, "READY=1");
 }
 
+#[test]
+fn systemd_is_notified_again_if_its_queue_was_full() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Containers::new(&directory);
+    let path = directory.path().join("notify");
+    let socket = UnixDatagram::bind(&path).unwrap();
+
+    // The buffer of one sender can be full before the receiver's queue is.
+    let mut senders = Vec::new();
+    loop {
+        let sender = UnixDatagram::unbound().unwrap();
+        sender.set_nonblocking(true).unwrap();
+        if (0..).take_while(|_| sender.send_to(b"-", &path).is_ok()).count() == 0 {
+            break;
+        }
+        senders.push(sender);
+    }
+
+    let first = cluster.spawn(1, cluster.command(1, &["start"]).env("NOTIFY_SOCKET", &path));
+    let _others = [2, 3].map(|id| cluster.start(id));
+    assert!(first.wait_for_log("leader"), "{}", first.log());
+    wait_for_notification(&socket, "READY=1");
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn systemd_is_notified_at_an_abstract_socket() {

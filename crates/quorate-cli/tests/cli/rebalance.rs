@@ -479,6 +479,31 @@ fn execute_alone_does_not_elect_an_empty_replica_that_was_added_to_an_offline_pa
 }
 
 #[test]
+fn the_printed_commands_run_in_a_shell_for_a_topic_that_looks_like_an_option() {
+    let mut cluster = EmbeddedBrokers::start(Plugins::default(), &[3]);
+    let connection = format!("--bootstrap-controller {}", cluster.controller_address());
+    assert_eq!(
+        cluster.run_locally(&format!("topics create -p 1 -r 1 {connection} -- -events")).0,
+        0
+    );
+    cluster.start_broker(2);
+    cluster.crash_broker(3);
+    assert!(wait_until(|| cluster.image().topics().leaderless_count() == 1));
+
+    let (_, text) = cluster.run("topics elect");
+    let commands =
+        Vec::from_iter(text.lines().filter_map(|line| line.strip_prefix("    quorate ")));
+    assert_eq!(commands.len(), 2, "{text}");
+    for command in commands {
+        let script = format!("\"$0\" {}", command.replace("ID,…", "2 --execute"));
+        let shell = ["-c", &script, env!("CARGO_BIN_EXE_quorate")];
+        let output = std::process::Command::new("sh").args(shell).output().unwrap();
+        assert!(output.status.success(), "{command}: {output:?}");
+    }
+    assert!(wait_until(|| cluster.replicas("-events") == [[NodeId(2)]]));
+}
+
+#[test]
 fn an_emptied_first_partition_keeps_the_minimum_isr_of_the_others() {
     let mut cluster = EmbeddedBrokers::start(Plugins::default(), &[3, 4]);
     cluster.succeed("topics create t -p 2 -r 2");

@@ -1,8 +1,9 @@
 //! Finds the leader of the metadata log, and confirms that it has not been replaced.
 //!
 //! A leader that is cut off serves its log for seconds after its successor has acknowledged
-//! changes. Kafka's protocol has no linearizable read, so the client collects the evidence of
-//! Raft's section 8 itself:
+//! changes. quorate's controllers rule that out with a [`ConfirmedRead`]. Kafka's protocol has no
+//! linearizable read, so with other controllers the client collects the evidence of Raft's section
+//! 8 itself:
 //!
 //! 1. It asks the leader for the end of its log, with a fetch beyond that end.
 //! 2. It waits until the high watermark is beyond that end. A majority has then fetched a record
@@ -22,7 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_protocol::extensions::{AcceptsRedaction, Extension};
+use quorate_protocol::extensions::{AcceptsRedaction, ConfirmedRead, Extension};
 use quorate_protocol::messages::{DescribeQuorumRequest, FetchRequest};
 use quorate_types::{Address, Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch};
 use tokio::task::JoinSet;
@@ -50,6 +51,8 @@ struct ProbedLog {
     /// `None` unless it leads the epoch of the request.
     end: Option<Offset>,
     high_watermark: Offset,
+    /// Whether a majority has confirmed this leader since the request.
+    is_confirmed: bool,
     leader_id: NodeId,
     leader: Option<Address>,
 }
@@ -171,12 +174,12 @@ async fn find_and_confirm(
     let mut connection = Connection::open_address(server, config).await?;
 
     // Epoch 0 never has a leader, so the response names the present one.
-    let known = request_position(&connection, cluster_id, Epoch(0)).await?;
+    let known = request_position(&connection, cluster_id, Epoch(0), false).await?;
     if known.leader_id.0 < 0 {
         return Err(no_leader(&connection, "an election is in progress"));
     }
 
-    let position = request_position(&connection, cluster_id, known.epoch).await?;
+    let position = request_position(&connection, cluster_id, known.epoch, false).await?;
     if let (None, Some(leader)) = (position.end, known.leader) {
         connection = Connection::open_address(&leader, config).await?;
     }
@@ -196,10 +199,10 @@ async fn confirm(
     let mut first_end = None;
     let mut fetches = VoterFetches::new();
     loop {
-        let position = request_position(leader, cluster_id, epoch).await?;
+        let position = request_position(leader, cluster_id, epoch, true).await?;
         let end = position.end.ok_or_else(|| no_leader(leader, "an election is in progress"))?;
         let first_end = *first_end.get_or_insert(end);
-        if position.high_watermark > first_end {
+        if position.is_confirmed || position.high_watermark > first_end {
             return Ok(position.high_watermark);
         }
 
@@ -215,10 +218,14 @@ async fn request_position(
     controller: &Connection,
     cluster_id: &str,
     epoch: Epoch,
+    needs_confirmation: bool,
 ) -> Result<ProbedLog, ClientError> {
     let from = OffsetAndEpoch { offset: Offset(PROBE_OFFSET), epoch };
     let mut request = FetchRequest::anonymous(cluster_id, epoch, from);
     AcceptsRedaction::default().add_to(&mut request.unknown_tags);
+    if needs_confirmation {
+        ConfirmedRead::default().add_to(&mut request.unknown_tags);
+    }
     let response = controller.send(&request).await?;
 
     let partition = response.responses.first().and_then(|topic| topic.partitions.first());
@@ -236,6 +243,7 @@ async fn request_position(
         epoch: Epoch(partition.current_leader.leader_epoch.max(0)),
         end: is_leader.then_some(Offset(partition.diverging_epoch.end_offset)),
         high_watermark: Offset(partition.high_watermark),
+        is_confirmed: ConfirmedRead::find_in(&response.unknown_tags).is_some(),
         leader_id: NodeId(partition.current_leader.leader_id),
         leader,
     })

@@ -8,7 +8,8 @@ use quorate_config::node::{DynamicScope, check_dynamic_config};
 use quorate_engine::EarlyReturn;
 use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_metadata::balancing::{
-    DEAD_CONFIG, LABELS_CONFIG, OUT_OF_SPACE_CONFIG, WEIGHT_CONFIG, is_balancing_config,
+    DEAD_CONFIG, LABELS_CONFIG, MARK_CONFIG, OUT_OF_SPACE_CONFIG, WEIGHT_CONFIG,
+    is_balancing_config,
 };
 use quorate_metadata::{AclOperation, ConfigKind, ConfigResource, MetadataImage};
 use quorate_placement::LabelPlacer;
@@ -327,6 +328,17 @@ fn check_protected_values(
             continue;
         }
 
+        // A later broker with the controller's id would start with that setting.
+        let is_for_broker = [LABELS_CONFIG, WEIGHT_CONFIG, MARK_CONFIG].contains(&name.as_str());
+        if is_for_broker
+            && value.is_some()
+            && let Ok(id) = target.name.parse().map(NodeId)
+            && !is_registered()
+            && !image.has_operator_settings(id)
+        {
+            let message = format!("Node {id} is a controller, and only brokers have {name}.");
+            return Err(ApiError::new(ErrorCode::BrokerIdNotRegistered, message));
+        }
         if name == DEAD_CONFIG {
             let message = format!(
                 "Only the controller sets {name}, and removes it when the broker returns. To move \

@@ -24,13 +24,16 @@ use super::topic_config_keys::TopicConfigKeys;
 use crate::ApiError;
 use crate::acls::required_operations::authorization_error;
 
-/// The most configurations in one response, which is built on Raft's thread. The limit corresponds
-/// to about 2,700 topics.
+/// The most configurations in one response of a controller, which builds it on Raft's thread. The
+/// limit corresponds to about 2,700 topics.
 const MAX_DESCRIBED_CONFIGS: usize = 100_000;
 
 /// The most bytes of stored values that one response reads. A topic's two lists of throttled
 /// replicas can have 64 KB, and a request can name that topic again and again.
 const MAX_DESCRIBED_BYTES: usize = 4 << 20;
+
+/// A broker has no such thread, so only its memory limits the response: to about 40,000 topics.
+const BROKER_LIMIT_FACTOR: usize = 15;
 
 /// A resource that is denied or unknown has cost a search of the ACLs, and counts like this many
 /// configurations.
@@ -47,13 +50,16 @@ struct DescribedWork {
 }
 
 impl DescribedWork {
-    fn check_limits(&self) -> Result<(), ApiError> {
-        if self.key_count < MAX_DESCRIBED_CONFIGS && self.stored_bytes < MAX_DESCRIBED_BYTES {
+    fn check_limits(&self, is_broker: bool) -> Result<(), ApiError> {
+        let factor = if is_broker { BROKER_LIMIT_FACTOR } else { 1 };
+        let max_configs = MAX_DESCRIBED_CONFIGS * factor;
+        let max_bytes = MAX_DESCRIBED_BYTES * factor;
+        if self.key_count < max_configs && self.stored_bytes < max_bytes {
             return Ok(());
         }
         let message = format!(
             "The request names too many resources to be described at a time. A response covers \
-             {MAX_DESCRIBED_CONFIGS} configurations and {MAX_DESCRIBED_BYTES} bytes of values."
+             {max_configs} configurations and {max_bytes} bytes of values."
         );
         Err(ApiError::new(ErrorCode::PolicyViolation, message))
     }
@@ -70,6 +76,8 @@ pub struct DescribeConfigsContext<'a> {
     pub image: &'a MetadataImage,
     /// The node that responds. Its settings are the defaults of topic configurations.
     pub node_id: NodeId,
+    /// Whether that node is a broker.
+    pub is_broker: bool,
     /// The node's static settings, as in
     /// [`ControllerConfig::static_configs`](crate::ControllerConfig).
     pub static_configs: &'a BTreeMap<String, String>,
@@ -94,14 +102,14 @@ pub fn describe_configs(
         let name = &resource.resource_name;
         let kind = ConfigKind(resource.resource_type);
         let described = work
-            .check_limits()
+            .check_limits(context.is_broker)
             .and_then(|()| check_config_permission(&context.authorizer, operation, kind, name))
             .and_then(|()| describe_resource(context, resource, &mut work));
 
         let (error_code, error_message, configs) = match described {
             Ok(mut configs) => {
                 if !request.include_synonyms {
-                    configs.iter_mut().for_each(|config| config.synonyms.clear());
+                    configs.iter_mut().for_each(|config| config.synonyms = Vec::new());
                 }
                 (ErrorCode::None, Some(String::new()), configs)
             }

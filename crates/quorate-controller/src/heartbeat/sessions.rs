@@ -402,7 +402,7 @@ impl BrokerHeartbeatManager {
     /// continues for at least two heartbeat intervals.
     pub(crate) fn extend_sessions_after_stall(&mut self, now: MonoTime) {
         if now.since(self.last_expiry_check) > self.config.check_interval() * 2 {
-            let grace = self.config.heartbeat_interval * 2;
+            let grace = self.config.heartbeat_interval.saturating_mul(2);
             for state in self.brokers.values_mut() {
                 let at_least = now - state.timeout.saturating_sub(grace);
                 state.last_heartbeat = state.last_heartbeat.map(|at| at.max(at_least));

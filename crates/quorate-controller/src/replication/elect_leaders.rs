@@ -11,6 +11,7 @@ use quorate_protocol::messages::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
     TopicPartitions,
 };
+use quorate_types::__private::shorten_name;
 use quorate_types::{ErrorCode, NodeId, TopicId};
 
 use super::ReplicationControlManager;
@@ -192,7 +193,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         mode: Election,
     ) -> Result<(), ItemError> {
         let Some(found) = proposal.image().topics().by_name(topic) else {
-            let message = format!("No such topic as {topic}");
+            let message = format!("No such topic as {}", shorten_name(topic));
             return Err(ApiError::new(ErrorCode::UnknownTopicOrPartition, message).into());
         };
 

@@ -18,6 +18,7 @@ use quorate_protocol::messages::list_partition_reassignments::{
     OngoingPartitionReassignment, OngoingTopicReassignment,
 };
 use quorate_protocol::records::PartitionChangeRecord;
+use quorate_types::__private::shorten_name;
 use quorate_types::{ErrorCode, NodeId, TopicId};
 
 use super::ReplicationControlManager;
@@ -194,7 +195,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         may_resize: bool,
     ) -> Result<Option<PartitionChangeRecord>, ApiError> {
         let unknown = |message| ApiError::new(ErrorCode::UnknownTopicOrPartition, message);
-        let unknown_topic = || unknown(format!("Unable to find a topic named {topic}."));
+        let unknown_topic =
+            || unknown(format!("Unable to find a topic named {}.", shorten_name(topic)));
 
         let image = proposal.image();
         let found = image.topics().by_name(topic).ok_or_else(unknown_topic)?;

@@ -5,15 +5,18 @@ use quorate_controller::{ConfigKey, ConfigType, Plugins};
 use quorate_engine::CommandError;
 use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_protocol::extensions::{BrokerLabels, Extension, WorkerLabel, WorkerRegistration};
+use quorate_protocol::messages::alter_partition_reassignments::ReassignableTopic;
 use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_protocol::messages::describe_configs::DescribeConfigsResource;
+use quorate_protocol::messages::elect_leaders::TopicPartitions;
 use quorate_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig,
 };
 use quorate_protocol::messages::{
-    AlterConfigsResponse, CreatePartitionsRequest, CreatePartitionsResponse,
-    DescribeConfigsRequest, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
+    AlterConfigsResponse, AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
+    CreatePartitionsRequest, CreatePartitionsResponse, DescribeConfigsRequest, ElectLeadersRequest,
+    ElectLeadersResponse, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 use quorate_protocol::records::{Feature, MetadataRecord};
 use quorate_types::ErrorCode::{self, InvalidConfig, InvalidRegistration, None as NoError};
@@ -215,6 +218,27 @@ fn an_error_quotes_only_the_start_of_a_name() {
         let message = cluster.create_topic(topic).error_message.unwrap();
         assert!(message.contains(&long[..249]) && !message.contains(&long[..250]), "{message}");
     }
+
+    // These responses have a message for each partition.
+    let topic = TopicPartitions { topic: long.clone(), partitions: vec![0], ..Default::default() };
+    let request = ElectLeadersRequest { topic_partitions: Some(vec![topic]), ..Default::default() };
+    let elected: ElectLeadersResponse = cluster.send_request(request);
+
+    let topic = ReassignableTopic {
+        name: long.clone(),
+        partitions: vec![Default::default()],
+        ..Default::default()
+    };
+    let request = AlterPartitionReassignmentsRequest { topics: vec![topic], ..Default::default() };
+    let reassigned: AlterPartitionReassignmentsResponse = cluster.send_request(request);
+
+    for message in [
+        &elected.replica_election_results[0].partition_result[0].error_message,
+        &reassigned.responses[0].partitions[0].error_message,
+    ] {
+        let message = message.as_ref().unwrap();
+        assert!(message.contains(&long[..249]) && !message.contains(&long[..250]), "{message}");
+    }
 }
 
 #[test]
@@ -294,16 +318,17 @@ fn more_changes_than_fit_into_a_batch_still_fail_as_a_whole() {
 #[test]
 fn a_description_counts_only_the_stored_bytes_that_it_returns() {
     let (cluster, names) = cluster_with_throttles(1);
-    let context = DescribeConfigsContext {
-        image: cluster.image(),
-        node_id: NodeId(1),
-        static_configs: &Default::default(),
-        described_settings: &[],
-        topic_config_keys: &Default::default(),
-        loggers: None,
-        authorizer: ClientAuthorizer::allow_all(),
-    };
-    let described_count = |key: &str| {
+    let described_count = |key: &str, is_broker| {
+        let context = DescribeConfigsContext {
+            image: cluster.image(),
+            node_id: NodeId(1),
+            is_broker,
+            static_configs: &Default::default(),
+            described_settings: &[],
+            topic_config_keys: &Default::default(),
+            loggers: None,
+            authorizer: ClientAuthorizer::allow_all(),
+        };
         let resource = DescribeConfigsResource {
             resource_type: TOPIC,
             resource_name: names[0].clone(),
@@ -316,8 +341,9 @@ fn a_description_counts_only_the_stored_bytes_that_it_returns() {
         results.iter().filter(|result| result.error_code == NoError).count()
     };
 
-    assert_eq!(described_count("retention.ms"), 200);
-    assert_eq!(described_count(THROTTLE), (4_usize << 20).div_ceil(long_throttle().len()));
+    assert_eq!(described_count("retention.ms", false), 200);
+    assert_eq!(described_count(THROTTLE, false), (4_usize << 20).div_ceil(long_throttle().len()));
+    assert_eq!(described_count(THROTTLE, true), 200, "a broker has no thread of Raft to protect");
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod authentication;
 pub(crate) mod authorization;
 pub(crate) mod caller;
 mod clients;
+mod confirmed_reads;
 mod crash_detection;
 mod crash_detector;
 mod event_queue;
@@ -52,6 +53,7 @@ use self::authentication::Authenticator;
 pub use self::authentication::{ListenerConfig, SecurityConfig};
 pub use self::caller::format_host;
 use self::clients::Clients;
+use self::confirmed_reads::ConfirmedReads;
 use self::crash_detector::CrashDetector;
 use self::event_queue::EventQueue;
 use self::health_checks::{CheckedNode, HealthChecks};
@@ -96,6 +98,7 @@ pub struct ControllerNode {
     registration: ControllerRegistrationManager,
     kraft_version_upgrades: KRaftVersionUpgrades,
     health_checks: HealthChecks,
+    confirmed_reads: ConfirmedReads,
     split_brain: SplitBrainDetector,
     crash_detector: CrashDetector,
     reachability: WorkerReachability,
@@ -172,6 +175,7 @@ impl ControllerNode {
             registration,
             kraft_version_upgrades: KRaftVersionUpgrades::default(),
             health_checks: HealthChecks::default(),
+            confirmed_reads: ConfirmedReads::default(),
             split_brain,
             crash_detector,
             reachability: WorkerReachability::new(now.mono),
@@ -276,6 +280,7 @@ impl ControllerNode {
                     self.fail_kraft_version_upgrades(now);
                     let (checks, node) = self.health_checks();
                     checks.on_leader_changed(now, &node);
+                    self.confirmed_reads.on_leader_changed();
                     self.clients.audits.on_leader_changed(&mut self.events);
 
                     self.registration.on_leader_changed(now.mono);
@@ -293,8 +298,9 @@ impl ControllerNode {
                 ReplicaEvent::Inactive => self.events.push(NodeEvent::Inactive),
 
                 // Kafka's reads use the published metadata without a confirmation.
-                ReplicaEvent::ReadConfirmed { upto, .. } => {
-                    self.health_checks.on_read_confirmed(upto)
+                ReplicaEvent::ReadConfirmed { upto, end } => {
+                    self.health_checks.on_read_confirmed(upto);
+                    self.confirmed_reads.on_confirmed(upto, end);
                 }
                 ReplicaEvent::SnapshotLoaded(id) => {
                     self.events.push(NodeEvent::SnapshotLoaded { id })
@@ -473,6 +479,7 @@ impl ControllerNode {
     fn on_connection_closed(&mut self, now: Now, conn: ConnId) {
         self.clients.on_closed(conn);
         self.health_checks.on_connection_closed(conn);
+        self.confirmed_reads.on_connection_closed(conn);
         for token in self.pending.cancel_quorum_requests(conn) {
             self.replica.quorum.cancel_request(now, token);
         }
@@ -535,6 +542,7 @@ impl Node for ControllerNode {
 
         self.report_balancer_events();
         self.run_health_checks(now);
+        self.serve_confirmed_read(now);
         self.registration.send_if_due(now, self.is_stopping, &mut self.replica, &mut self.pending);
         self.split_brain.drive(now, self.published.view(&self.replica), &mut self.events);
         self.report_authorizer_fault(now.mono);
@@ -559,6 +567,9 @@ impl Node for ControllerNode {
             self.registration.deadline(),
             self.clients.authenticator.logins.deadline(),
             self.health_checks.deadline(),
+            self.confirmed_reads
+                .has_ready(self.replica.engine.stable_end())
+                .then_some(MonoTime::ZERO),
             self.split_brain.deadline(),
             self.crash_detector.deadline(),
         ]

@@ -156,6 +156,11 @@ pub(super) fn may_read_secrets(authorizer: &ClientAuthorizer<'_>) -> bool {
     authorizer.allows_cluster(AclOperation::CLUSTER_ACTION) || authorizer.allows_observer()
 }
 
+/// Whether the client may fetch the log, at least without its secrets.
+pub(super) fn may_follow_metadata(authorizer: &ClientAuthorizer<'_>) -> bool {
+    authorizer.allows_cluster(AclOperation::CLUSTER_ACTION) || authorizer.allows_router()
+}
+
 /// The replica that a fetch names, if any. One of its two fields is −1, depending on the version.
 pub(super) fn fetching_replica(fetch: &FetchRequest) -> Option<NodeId> {
     NodeId::from_wire(fetch.replica_id.max(fetch.replica_state.replica_id))

@@ -32,6 +32,8 @@ pub(super) struct PendingRequests {
     pub(super) quorum_requests: BTreeMap<u64, Responder>,
     /// Those among them whose sender must not learn secrets.
     pub(super) redacted_requests: BTreeSet<u64>,
+    /// Those that have waited for a confirmation of this leader.
+    pub(super) confirmed_requests: BTreeSet<u64>,
     pub(super) commands: BTreeMap<CommandId, PendingCommand>,
     /// Commands that wait for a lookup of host names: their own, or that of an earlier command of
     /// their connection.
@@ -100,6 +102,7 @@ impl PendingRequests {
             !is_cancelled
         });
         self.redacted_requests.retain(|token| !cancelled.contains(token));
+        self.confirmed_requests.retain(|token| !cancelled.contains(token));
         cancelled
     }
 }

@@ -16,7 +16,7 @@ use quorate_node::bootstrap::{NodeStatus, StatusRequest, add_cluster_identity};
 use quorate_node::io::{ConnId, NodeOutput, Now};
 use quorate_node::quorum::RequestInfo;
 use quorate_node::responder::Responder;
-use quorate_protocol::extensions::AcceptsRedaction;
+use quorate_protocol::extensions::{AcceptsRedaction, ConfirmedRead, Extension};
 use quorate_protocol::messages::api_properties::{ControllerRoute, api_properties};
 use quorate_protocol::messages::{
     ApiVersionsRequest, ApiVersionsResponse, DescribeClusterRequest, DescribeClusterResponse,
@@ -28,7 +28,8 @@ use quorate_types::{ErrorCode, KRaftVersion, NodeId, catch_panic};
 
 use super::authorization::Permissions;
 use super::clients::AdmittedRequest;
-use super::node_permissions::{fetching_replica, may_read_secrets};
+use super::confirmed_reads::read_topics;
+use super::node_permissions::{fetching_replica, may_follow_metadata, may_read_secrets};
 use super::pending_requests::PendingCommand;
 use super::recovered_brokers::{broker_from_before_backup, report_fetcher_registration};
 use super::redaction::redact;
@@ -59,7 +60,43 @@ impl ControllerNode {
             self.replica.quorum.hand_over(now, successor, &reason);
         }
         self.report_metadata_fetch(now, &admitted.request);
+
+        // An excerpt shows what a router can fetch.
+        if ConfirmedRead::from_request(&admitted.request).is_some()
+            && may_follow_metadata(&self.view().authorizer_for(&admitted.context))
+            && let Some(read) = self.replica.quorum.begin_linearizable_read(now)
+        {
+            return self.confirmed_reads.push(read, admitted);
+        }
         self.dispatch_request(now, admitted);
+    }
+
+    /// Handles one request that has waited for a confirmation. An excerpt can take milliseconds, so
+    /// the others wait for later rounds.
+    pub(super) fn serve_confirmed_read(&mut self, now: Now) {
+        let published_end = self.replica.engine.stable_end();
+        let Some((admitted, is_confirmed)) = self.confirmed_reads.pop_ready(published_end) else {
+            return;
+        };
+
+        match (&admitted.request, ConfirmedRead::from_request(&admitted.request)) {
+            (Request::DescribeCluster(request), Some(read)) if is_confirmed => {
+                self.respond_with(&admitted.to, &admitted.body, |node| {
+                    let mut response = node.describe_cluster(now, request, &admitted.context);
+                    if let Some(field) = read_topics(&node.published.image, &read.topics) {
+                        field.add_to(&mut response.unknown_tags);
+                    }
+                    response
+                });
+            }
+            (Request::Fetch(_), _) if is_confirmed => {
+                let AdmittedRequest { to, request, context, .. } = admitted;
+                let token = self.submit_quorum_request(now, to, request, context);
+                self.pending.confirmed_requests.insert(token);
+            }
+            _ => self.dispatch_request(now, admitted),
+        }
+        self.process_replica_events(now);
     }
 
     /// Tells the active controller which broker fetches. The replica id has been authorized with
@@ -90,7 +127,9 @@ impl ControllerNode {
                     let (checks, mut node) = self.health_checks();
                     checks.handle_request(now, to, health, context, &mut node);
                 }
-                None => self.submit_quorum_request(now, to, request.into(), context),
+                None => {
+                    self.submit_quorum_request(now, to, request.into(), context);
+                }
             },
 
             // Raft.
@@ -184,14 +223,14 @@ impl ControllerNode {
         }
     }
 
-    /// Passes a request to Raft, which responds later.
+    /// Passes a request to Raft, which responds later. Returns the token of the response.
     fn submit_quorum_request(
         &mut self,
         now: Now,
         to: Responder,
         request: Request,
         context: RequestContext,
-    ) {
+    ) -> u64 {
         report_fetcher_registration(&mut self.replica.quorum, &self.published.image, &request);
         let token = self.pending.next_id();
         if AcceptsRedaction::is_in(&request)
@@ -204,6 +243,7 @@ impl ControllerNode {
         let info = RequestInfo { token, conn: to.conn(), version: to.api_version(), listener };
         self.pending.quorum_requests.insert(token, to);
         self.replica.quorum.handle_request(now, info, request);
+        token
     }
 
     /// Responds with what `handler` returns; a panic in it fails this request only.
@@ -395,6 +435,11 @@ impl ControllerNode {
         if self.pending.redacted_requests.remove(&token) {
             redact(&mut response);
         }
+        if self.pending.confirmed_requests.remove(&token)
+            && let Response::Fetch(fetch) = &mut response
+        {
+            ConfirmedRead::default().add_to(&mut fetch.unknown_tags);
+        }
         if let Some(to) = self.pending.quorum_requests.remove(&token) {
             to.send_response(&response, &mut self.clients.connections);
             let log_end = self.replica.quorum.raft().log_end();
@@ -512,6 +557,7 @@ impl ControllerNode {
         let describe = DescribeConfigsContext {
             image,
             node_id: self.replica.quorum.raft().id(),
+            is_broker: false,
             static_configs: &config.static_configs,
             described_settings: &config.described_settings,
             topic_config_keys: config.plugins.topic_config_keys(),

@@ -26,6 +26,7 @@ pub use features::Features;
 pub use producer_ids::ProducerIds;
 pub use quotas::{ClientQuotas, QuotaChange, QuotaEntity, QuotaValue};
 pub use scram::ScramCredentials;
+pub(crate) use tables::entry_record;
 pub use tables::{TableKey, TableValue, Tables};
 
 pub(crate) use scram::ScramCredentialId;

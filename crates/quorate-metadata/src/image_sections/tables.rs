@@ -46,19 +46,20 @@ pub struct Tables {
     entries: OrdMap<TableKey, TableValue>,
     /// The entries that belong to a topic, so that deleting a topic needs no scan.
     by_topic: OrdSet<(TopicId, TableKey)>,
+    /// Removed topics whose entries are still stored, and are skipped by every read.
+    hidden: OrdSet<TopicId>,
 }
 
 impl PartialEq for Tables {
-    /// The index follows from the entries.
     fn eq(&self, other: &Tables) -> bool {
-        self.entries == other.entries
+        self.changes(other).next().is_none()
     }
 }
 
 impl Tables {
     /// The entry with that key.
     pub fn get(&self, table: &str, key: &[u8]) -> Option<&TableValue> {
-        self.entries.get(&TableKey::new(table, key))
+        self.visible_value(&TableKey::new(table, key))
     }
 
     /// The entries of one table, by the bytes of their keys.
@@ -75,40 +76,76 @@ impl Tables {
         table: &str,
         prefix: &[u8],
     ) -> impl Iterator<Item = (&'a TableKey, &'a TableValue)> + use<'a> {
-        let first = TableKey::new(table, prefix);
-        let entries = self.entries.range(first.clone()..);
-        entries
-            .take_while(move |(key, _)| key.table == first.table && key.key.starts_with(&first.key))
+        let wanted = Bytes::copy_from_slice(prefix);
+        self.entries_from(table, prefix, move |key| key.starts_with(&wanted))
+    }
+
+    /// The entries of one table from the key `first` on, until a key is not `is_wanted`.
+    pub(crate) fn entries_from<'a, F: Fn(&[u8]) -> bool>(
+        &'a self,
+        table: &str,
+        first: &[u8],
+        is_wanted: F,
+    ) -> impl Iterator<Item = (&'a TableKey, &'a TableValue)> + use<'a, F> {
+        let first = TableKey::new(table, first);
+        self.entries
+            .range(first.clone()..)
+            .take_while(move |(key, _)| key.table == first.table && is_wanted(&key.key))
+            .filter(|(_, value)| self.is_visible(value))
     }
 
     /// The entries that belong to a topic, by table and key.
     pub fn of_topic(&self, topic: TopicId) -> impl Iterator<Item = (&TableKey, &TableValue)> {
-        self.by_topic
-            .range((topic, TableKey::default())..)
-            .take_while(move |(owner, _)| *owner == topic)
-            .filter_map(|(_, key)| self.entries.get_key_value(key))
+        self.keys_of(topic).filter_map(|key| Some((key, self.visible_value(key)?)))
     }
 
     /// All entries, by table and key.
     pub fn iter(&self) -> impl Iterator<Item = (&TableKey, &TableValue)> {
-        self.entries.iter()
+        self.entries.iter().filter(|(_, value)| self.is_visible(value))
     }
 
     /// The number of entries in all tables.
     pub fn len(&self) -> usize {
-        self.entries.len()
+        self.entries.len() - self.hidden.iter().flat_map(|topic| self.keys_of(*topic)).count()
     }
 
     /// Whether there are no entries.
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.iter().next().is_none()
     }
 
     pub(crate) fn changes<'a>(
         &'a self,
         after: &'a Tables,
     ) -> impl Iterator<Item = Change<&'a TableKey, &'a TableValue>> {
-        diff_maps(&self.entries, &after.entries)
+        // An entry also changes when its topic is hidden.
+        let topics = self.hidden.clone().symmetric_difference(after.hidden.clone());
+        let of_topics = topics.into_iter().flat_map(|topic| self.keys_of(topic));
+        let untouched = of_topics.filter(|key| self.entries.get(*key) == after.entries.get(*key));
+        let hidden = untouched.map(|key| {
+            let value = self.entries.get(key);
+            Change { key, before: value, after: value }
+        });
+
+        let changes = diff_maps(&self.entries, &after.entries).chain(hidden).map(|change| Change {
+            key: change.key,
+            before: change.before.filter(|value| self.is_visible(value)),
+            after: change.after.filter(|value| after.is_visible(value)),
+        });
+        changes.filter(|change| change.before.is_some() || change.after.is_some())
+    }
+
+    fn is_visible(&self, value: &TableValue) -> bool {
+        value.topic.is_none_or(|topic| !self.hidden.contains(&topic))
+    }
+
+    fn visible_value(&self, key: &TableKey) -> Option<&TableValue> {
+        self.entries.get(key).filter(|value| self.is_visible(value))
+    }
+
+    fn keys_of(&self, topic: TopicId) -> impl Iterator<Item = &TableKey> {
+        let keys = self.by_topic.range((topic, TableKey::default())..);
+        keys.take_while(move |(owner, _)| *owner == topic).map(|(_, key)| key)
     }
 
     /// Sets an entry, or removes it if the record has no value.
@@ -134,11 +171,16 @@ impl Tables {
 
     /// Removes the entries of a deleted topic.
     pub(crate) fn remove_topic(&mut self, topic: TopicId) {
-        let keys: Vec<TableKey> = self.of_topic(topic).map(|(key, _)| key.clone()).collect();
-        for key in keys {
+        for key in Vec::from_iter(self.keys_of(topic).cloned()) {
             self.entries.remove(&key);
             self.by_topic.remove(&(topic, key));
         }
+    }
+
+    /// Like [`remove_topic`](Self::remove_topic), but takes no time and frees no memory. A topic
+    /// can have an entry for each of a million shards.
+    pub(crate) fn hide_topic(&mut self, topic: TopicId) {
+        self.hidden.insert(topic);
     }
 
     /// The entries after that key as records.
@@ -146,15 +188,18 @@ impl Tables {
         &self,
         after: Option<TableKey>,
     ) -> impl Iterator<Item = (TableKey, TableEntryRecord)> {
-        self.entries.range(range_after(after)).map(|(key, value)| {
-            let record = TableEntryRecord {
-                table: key.table.to_string(),
-                topic_id: value.topic.map_or(Uuid::ZERO, |topic| topic.0),
-                key: key.key.clone(),
-                value: Some(value.bytes.clone()),
-                ..Default::default()
-            };
-            (key.clone(), record)
-        })
+        let entries = self.entries.range(range_after(after));
+        let visible = entries.filter(|(_, value)| self.is_visible(value));
+        visible.map(|(key, value)| (key.clone(), entry_record(key, value)))
+    }
+}
+
+pub(crate) fn entry_record(key: &TableKey, value: &TableValue) -> TableEntryRecord {
+    TableEntryRecord {
+        table: key.table.to_string(),
+        topic_id: value.topic.map_or(Uuid::ZERO, |topic| topic.0),
+        key: key.key.clone(),
+        value: Some(value.bytes.clone()),
+        ..Default::default()
     }
 }

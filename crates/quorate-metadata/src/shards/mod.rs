@@ -379,7 +379,10 @@ impl MetadataImage {
     pub fn remove_topics_being_deleted(&mut self) {
         for topic in Vec::from_iter(self.topics_being_deleted()) {
             // The mark is an entry of the topic, so the topic exists.
-            let _ = self.remove_topic(topic);
+            if let Ok(name) = self.topics.remove_topic(topic) {
+                self.configs.remove_topic(name);
+            }
+            self.tables.hide_topic(topic);
         }
     }
 

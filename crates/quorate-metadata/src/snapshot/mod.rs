@@ -7,6 +7,7 @@
 //!
 //! Loading a snapshot gives an equal image if the `metadata.version` is the same.
 
+pub(crate) mod excerpt;
 mod snapshot_batches;
 mod snapshot_loader;
 mod snapshot_records;

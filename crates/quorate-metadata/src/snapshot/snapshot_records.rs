@@ -209,7 +209,7 @@ impl Iterator for SnapshotRecords {
     }
 }
 
-fn topic_record(topic: Topic<'_>) -> TopicRecord {
+pub(super) fn topic_record(topic: Topic<'_>) -> TopicRecord {
     let name = topic.name().to_string();
     let topic_id = topic.id().0;
     let mut record = TopicRecord { name, topic_id, ..Default::default() };

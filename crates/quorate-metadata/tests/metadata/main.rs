@@ -12,3 +12,4 @@ mod loader;
 mod permissions;
 mod properties;
 mod shards;
+mod table_ranges;

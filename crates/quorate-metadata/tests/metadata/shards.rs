@@ -1,10 +1,11 @@
 //! What the image says about workers and shards, and the reserved tables that hold it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_metadata::__private::*;
 use quorate_metadata::shards::*;
-use quorate_metadata::{Features, MetadataImage, MetadataVersion, PartitionId};
+use quorate_metadata::{Delta, Features, MetadataImage, MetadataVersion, PartitionId};
 use quorate_protocol::extensions::{Extension, SingleOwnerTopic, WorkerLabel, WorkerRegistration};
 use quorate_protocol::records::*;
 use quorate_types::{BrokerEpoch, LeaderEpoch, NodeId, WallTime};
@@ -166,4 +167,49 @@ fn the_wait_after_a_recovery_lasts_until_a_record_ends_it() {
         apply(&mut image, recovery_lease_wait_record(wait)).unwrap();
         assert_eq!(image.recovery_lease_wait(), wait);
     }
+}
+
+#[test]
+fn an_anticipated_deletion_cannot_be_told_from_a_real_one() {
+    let entries = [("a", 1), ("b", 1), ("c", 2), ("d", 0)]
+        .map(|(key, n)| table_entry("t", n, key, Some("1")));
+    let records =
+        [topic("kept", 2)].into_iter().chain(entries).chain([deleted_topic_record(id(1)).into()]);
+    let before = image_after(&one_shard(), records);
+
+    let mut anticipated = before.clone();
+    anticipated.remove_topics_being_deleted();
+    let mut real = image_after(&before, [remove_topic(1)]);
+
+    // A new topic takes over one of the hidden keys.
+    for records in [vec![], vec![topic("jobs", 3), table_entry("t", 3, "a", Some("2"))]] {
+        anticipated = image_after(&anticipated, records.clone());
+        real = image_after(&real, records);
+
+        let view = |image: &MetadataImage| {
+            let tables = image.tables();
+            let delta = Delta::new(before.clone(), image.clone());
+            let changes = BTreeSet::from_iter(delta.tables().map(|change| format!("{change:?}")));
+            let entries = (Vec::from_iter(tables.iter()), Vec::from_iter(tables.entries("t")));
+            let counts = (tables.len(), tables.of_topic(id(1)).count(), delta.tables().count());
+            format!("{entries:?} {counts:?} {:?} {changes:?}", tables.get("t", b"b"))
+        };
+        assert_eq!(view(&anticipated), view(&real));
+        assert_eq!(anticipated.tables(), real.tables());
+        assert_eq!(reload_from_snapshot(&anticipated).unwrap(), real);
+    }
+}
+
+#[test]
+fn an_excerpt_has_the_named_topics_with_their_workers_and_failures() {
+    let failure = shard_failure_record(shard(), Some(&quarantine()));
+    let others = [topic("other", 2), table_entry("private", 1, "a", Some("1")), failure.into()];
+    let whole = image_after(&one_shard(), others);
+
+    let part = excerpt(&whole, &["jobs".into(), "missing".into(), "jobs".into()]).unwrap();
+    assert_eq!(topic_names(part.topics().iter()), ["jobs"]);
+    assert_eq!(part.shard_phase("jobs", 0), whole.shard_phase("jobs", 0));
+    assert_eq!(part.shard_failure(shard()), Some(quarantine()));
+    assert_eq!((part.worker(OWNER), part.worker(TARGET)), (whole.worker(OWNER), None));
+    assert_eq!(part.tables().entries("private").count(), 0);
 }

@@ -13,7 +13,7 @@ pub use self::settings::InvalidPlacementConfig;
 use self::settings::Settings;
 use self::weighted::WeightedPlacement;
 use crate::placer::{PlacementError, PlacementSpec, ReplicaPlacer, UsableBroker};
-use crate::rules::RuleViolations;
+use crate::rules::{RuleCheck, RuleViolations};
 use crate::striped::StripedPlacer;
 use crate::topic::TopicDescriber;
 
@@ -132,13 +132,20 @@ impl ReplicaPlacer for LabelPlacer {
         topic: &dyn TopicDescriber,
         replicas: &[&UsableBroker],
     ) -> Option<RuleViolations> {
-        let mut violations = RuleViolations::default();
-        match Settings::from_topic(topic) {
-            Ok(settings) if settings.is_empty() => return None,
-            Ok(settings) => count_violations(&settings, replicas, &mut violations),
-            Err(invalid) => violations.add(invalid),
-        }
-        Some(violations)
+        self.read_rules(topic)(replicas)
+    }
+
+    fn read_rules<'a>(&'a self, topic: &'a dyn TopicDescriber) -> RuleCheck<'a> {
+        let settings = Settings::from_topic(topic);
+        Box::new(move |replicas| {
+            let mut violations = RuleViolations::default();
+            match &settings {
+                Ok(settings) if settings.is_empty() => return None,
+                Ok(settings) => count_violations(settings, replicas, &mut violations),
+                Err(invalid) => violations.add(invalid),
+            }
+            Some(violations)
+        })
     }
 
     fn count_owner_violations(

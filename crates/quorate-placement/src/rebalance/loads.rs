@@ -126,6 +126,9 @@ pub(crate) trait BalanceLoads {
     /// Whether the plan may have more moves.
     fn has_moves_left(&self) -> bool;
 
+    /// Called before the brokers are tried once more.
+    fn begin_pass(&mut self) {}
+
     /// Relieves the most loaded broker until this is not possible for any broker.
     fn balance_loads(&mut self) {
         let mut is_final = vec![false; self.loads().loads.len()];
@@ -140,6 +143,7 @@ pub(crate) trait BalanceLoads {
                 None if has_changed => {
                     is_final.fill(false);
                     has_changed = false;
+                    self.begin_pass();
                 }
                 None => return,
             }

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use quorate_types::NodeId;
+use smallvec::SmallVec;
 
 use crate::placer::{ReplicaPlacer, UsableBroker};
-use crate::rules::RuleViolations;
+use crate::rules::{RuleCheck, RuleViolations};
 use crate::topic::TopicDescriber;
 
 /// The [rules](ReplicaPlacer::check_rules) that a plan obeys.
@@ -35,8 +36,10 @@ impl fmt::Debug for PlacementRules<'_> {
 pub(super) struct RuleCounter<'a> {
     rules: Option<PlacementRules<'a>>,
     brokers: Vec<&'a UsableBroker>,
-    /// For each topic with rules, whether the planner's rule about racks holds too.
-    keeps_rack_spread: Vec<Option<bool>>,
+    /// For each topic with rules, those rules, and whether the planner's rule about racks holds
+    /// too.
+    topics: Vec<Option<(RuleCheck<'a>, bool)>>,
+    has_any_rules: bool,
     /// The counts for one replica, by topic and broker. All shards of a topic ask the same
     /// questions.
     single_counts: RefCell<BTreeMap<(usize, usize), u32>>,
@@ -44,24 +47,26 @@ pub(super) struct RuleCounter<'a> {
 
 impl<'a> RuleCounter<'a> {
     pub(super) fn new(rules: Option<PlacementRules<'a>>, brokers: Vec<&'a UsableBroker>) -> Self {
-        let checks = rules.iter().flat_map(|rules| {
-            rules.topics.iter().map(|topic| rules.placer.check_rules(*topic, &[]))
-        });
-        let keeps_rack_spread = checks.map(|check| Some(check?.keeps_rack_spread)).collect();
-        RuleCounter { rules, brokers, keeps_rack_spread, single_counts: RefCell::default() }
+        let checks = rules
+            .iter()
+            .flat_map(|rules| rules.topics.iter().map(|topic| rules.placer.read_rules(*topic)));
+        let topics: Vec<_> =
+            checks.map(|check| check(&[]).map(|found| (check, found.keeps_rack_spread))).collect();
+        let has_any_rules = topics.iter().any(Option::is_some);
+        RuleCounter { rules, brokers, topics, has_any_rules, single_counts: RefCell::default() }
     }
 
     pub(super) fn has_any_rules(&self) -> bool {
-        self.keeps_rack_spread.iter().any(Option::is_some)
+        self.has_any_rules
     }
 
     pub(super) fn has_rules(&self, topic: usize) -> bool {
-        matches!(self.keeps_rack_spread.get(topic), Some(Some(_)))
+        matches!(self.topics.get(topic), Some(Some(_)))
     }
 
     /// Whether the planner's own rule about racks holds for a topic.
     pub(super) fn keeps_rack_spread(&self, topic: usize) -> bool {
-        self.keeps_rack_spread.get(topic) != Some(&Some(false))
+        !matches!(self.topics.get(topic), Some(Some((_, false))))
     }
 
     pub(super) fn check(&self, topic: usize, replicas: &[usize]) -> RuleViolations {
@@ -83,14 +88,14 @@ impl<'a> RuleCounter<'a> {
         topic: usize,
         brokers: impl Iterator<Item = &'a UsableBroker>,
     ) -> RuleViolations {
-        let Some(rules) = self.rules.filter(|_| self.has_rules(topic)) else {
+        let Some(Some((check, _))) = self.topics.get(topic) else {
             return RuleViolations::default();
         };
-        let brokers: Vec<&UsableBroker> = brokers.collect();
+        let brokers: SmallVec<[&UsableBroker; 4]> = brokers.collect();
         if brokers.is_empty() {
             return RuleViolations::default();
         }
-        rules.placer.check_rules(rules.topics[topic], &brokers).unwrap_or_default()
+        check(&brokers).unwrap_or_default()
     }
 
     pub(super) fn count(&self, topic: usize, replicas: &[usize]) -> u32 {
@@ -102,26 +107,31 @@ impl<'a> RuleCounter<'a> {
         }
     }
 
-    /// Whether a move of the replica in `slot` leaves as many failure domains at every level.
-    pub(super) fn keeps_domains(
+    /// Whether a move of the replica in `slot` adds no violation, and leaves as many failure
+    /// domains at every level.
+    pub(super) fn allows_move(
         &self,
         topic: usize,
         replicas: &[usize],
         slot: usize,
         to: usize,
     ) -> bool {
-        if replicas.len() == 1 {
-            return true;
+        if !self.has_rules(topic) || replicas.len() == 1 {
+            return self.count(topic, &[to]) <= self.count(topic, replicas);
         }
-        let before = self.check(topic, replicas).domain_counts;
-        if before.is_empty() {
+
+        let mut moved = SmallVec::<[usize; 4]>::from_slice(replicas);
+        moved[slot] = to;
+        let after = self.check(topic, &moved);
+        if after.count == 0 && after.domain_counts.iter().all(|count| *count >= replicas.len()) {
             return true;
         }
 
-        let mut moved = replicas.to_vec();
-        moved[slot] = to;
-        let after = self.check(topic, &moved).domain_counts;
-        before.iter().zip(&after).all(|(before, after)| after >= before)
+        let before = self.check(topic, replicas);
+        let mut domains = before.domain_counts.iter().zip(&after.domain_counts);
+        domains.all(|(before, after)| after >= before)
+            && (after.count <= before.count
+                || self.choose_leader(topic, &mut moved) <= before.count)
     }
 
     /// Puts those followers first that the rules would accept as the leader, because a failover

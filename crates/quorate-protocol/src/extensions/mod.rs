@@ -27,6 +27,7 @@
 //! | 10019 | the request BrokerHeartbeat | [`DiskReport`] |
 //! | 10020 | CallManager | [`ManagerCallId`] |
 //! | 10021 | the requests Fetch and FetchSnapshot | [`AcceptsRedaction`] |
+//! | 10022 | Fetch, DescribeCluster | [`ConfirmedRead`] |
 //!
 //! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside
 //! Kafka's, because the same code dispatches them: [CallManager](crate::messages::call_manager),
@@ -68,8 +69,8 @@ pub use health::{
 pub use log_reports::{EpochEndData, LogReport, LogReports, LogReportsResponse};
 pub use manager_call::ManagerCallId;
 pub use quorum::{
-    AcceptsRedaction, BootstrapPeer, BootstrapStatusRequest, BootstrapStatusResponse, FetchWindow,
-    LastRecoveryData, ObserverIdentity, VoterReplacement,
+    AcceptsRedaction, BootstrapPeer, BootstrapStatusRequest, BootstrapStatusResponse,
+    ConfirmedRead, FetchWindow, LastRecoveryData, ObserverIdentity, VoterReplacement,
 };
 pub use service::{AttemptTimeout, ForwardedResponse, ServiceReadResponse, ServiceRequestData};
 pub use shards::{

@@ -1,5 +1,6 @@
 //! What the nodes of a quorum tell each other beyond Kafka's Raft.
 
+use bytes::Bytes;
 use quorate_types::Uuid;
 
 use super::{Extension, OffsetAndEpochData};
@@ -156,6 +157,40 @@ impl AcceptsRedaction {
             Request::FetchSnapshot(fetch) => Self::find_in(&fetch.unknown_tags).is_some(),
             _ => false,
         }
+    }
+}
+
+/// Asks the leader to handle a request only after a majority has confirmed its leadership. The
+/// response has this tag if that has happened, and then covers every change that was acknowledged
+/// before the request.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct ConfirmedRead {
+    /// In the request DescribeCluster: the topics whose metadata the client needs.
+    pub topics: Vec<String>,
+    /// In its response: a snapshot with only those topics, and with their brokers.
+    pub snapshot: Bytes,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl Extension for ConfirmedRead {
+    const TAG: u32 = 10_022;
+}
+
+impl ConfirmedRead {
+    /// A larger field in a request is ignored.
+    pub const MAX_REQUEST_BYTES: usize = 16 << 10;
+
+    /// Finds the field in a Fetch or a DescribeCluster.
+    pub fn from_request(request: &Request) -> Option<ConfirmedRead> {
+        let tags = match request {
+            Request::Fetch(request) => &request.unknown_tags,
+            Request::DescribeCluster(request) => &request.unknown_tags,
+            _ => return None,
+        };
+        let is_small = tags.as_slice().iter().all(|tag| tag.data.len() <= Self::MAX_REQUEST_BYTES);
+        is_small.then(|| Self::find_in(tags))?
     }
 }
 

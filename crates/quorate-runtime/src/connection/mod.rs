@@ -162,7 +162,9 @@ impl ConnectionContext {
             shutdown: ShutdownTokens::new(),
             quotas: ConnectionQuotas::new(clock, &limits),
             request_memory: RequestMemory::new(limits.max_memory_bytes),
-            shared_request_permits: Arc::new(Semaphore::new(limits.max_unanswered_requests)),
+            shared_request_permits: Arc::new(Semaphore::new(
+                limits.max_unanswered_requests.min(Semaphore::MAX_PERMITS),
+            )),
             response_progress: TransferProgress::default(),
             next_connection_id: Arc::default(),
             last_warning_times: Arc::default(),

@@ -12,6 +12,7 @@ mod metadata_watch;
 pub(crate) mod observer;
 pub(crate) mod observer_updates;
 mod running_controller;
+pub(crate) mod tuning;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -27,10 +28,7 @@ pub use metadata_watch::MetadataWatch;
 pub use observer::{MetadataUpdate, ObserverError, ObserverSpec, RunningObserver};
 use quorate_controller::NodeSetting;
 use quorate_node::io::Address;
-use quorate_node::snapshots::SnapshotConfig;
-use quorate_raft::Config;
 use quorate_runtime::{Limits, StartError};
-use quorate_types::NodeId;
 pub use running_controller::RunningController;
 
 /// Parses the addresses of controllers: `host:port`, separated by commas.
@@ -42,37 +40,6 @@ fn parse_addresses(text: &str) -> Result<Vec<Address>, StartError> {
         return Err(StartError::invalid_config(reason));
     }
     Ok(addresses)
-}
-
-/// Refuses changes to the fields of a spec's Raft configuration that the start derives, because
-/// they would be overwritten.
-pub(crate) fn check_derived_raft_fields(raft: &Config, node: NodeId) -> Result<(), StartError> {
-    if raft.local.id != node {
-        return Err(StartError::invalid_config(format!(
-            "raft.local names node {}, but the spec is for node {node}; leave it unchanged",
-            raft.local.id
-        )));
-    }
-
-    let changed = if raft.local.directory.is_some() {
-        "raft.local.directory"
-    } else if !raft.endpoints.is_empty() {
-        "raft.endpoints"
-    } else if raft.bootstrap_server_count != 0 {
-        "raft.bootstrap_server_count"
-    } else {
-        return Ok(());
-    };
-    Err(StartError::invalid_config(format!(
-        "{changed} is derived from the spec; leave it unchanged"
-    )))
-}
-
-fn check_snapshot_config(config: &SnapshotConfig) -> Result<(), StartError> {
-    if config.clean_every.as_millis() == 0 {
-        return Err(StartError::invalid_config("snapshots.clean_every must be at least 1 ms"));
-    }
-    Ok(())
 }
 
 /// Makes DescribeConfigs report the size limit that applies before a SASL login. Its default is

@@ -512,9 +512,9 @@ impl MetadataUpdate {
 ///
 /// The observer fetches the metadata log as brokers do, but does not register, so the cluster does
 /// not depend on the observer. The first update contains the whole metadata, with every change that
-/// was acknowledged before the start. To guarantee that, the observer waits for the leader's next
-/// commit, for up to half a second. Each later update contains the changes from one fetch. If you
-/// stop receiving updates, the observer stops fetching until you resume.
+/// was acknowledged before the start. To guarantee that with Kafka's controllers, the observer
+/// waits for their next commit, for up to half a second. Each later update contains the changes
+/// from one fetch. If you stop receiving updates, the observer stops fetching until you resume.
 ///
 /// An observer finds new leaders by itself. While no controller can be reached it keeps trying, and
 /// logs warnings with `tracing`.

@@ -228,8 +228,8 @@ impl Routes {
     ///
     /// # Errors
     /// If there is no such topic. The controllers first confirm that the topic is missing, so a
-    /// topic is found as soon as its creation is acknowledged. The confirmation takes about half a
-    /// second. If no controller responds, the call keeps waiting.
+    /// topic is found as soon as its creation is acknowledged. If no controller responds, the call
+    /// keeps waiting.
     pub async fn owner_of_hash(&self, topic: &str, hash: u64) -> Result<Route, RouteError> {
         self.owner_with(topic, |partition_count| (hash % partition_count as u64) as i32).await
     }

@@ -36,6 +36,10 @@ pub fn read_authorizer(settings: &Settings) -> Result<Option<AuthorizerConfig>, 
 }
 
 impl Settings {
+    pub(super) fn has_authorizer(&self) -> bool {
+        self.text_value(AUTHORIZER_CLASS_NAME).is_some()
+    }
+
     /// Checks that a controller with these settings may take part in a new cluster.
     ///
     /// # Errors
@@ -43,8 +47,7 @@ impl Settings {
     pub fn check_open_access(&self) -> Result<(), SettingsError> {
         // A program that installs its own authorizer has only `super.users`. Its start checks
         // again.
-        let may_have_authorizer =
-            self.text_value(AUTHORIZER_CLASS_NAME).is_some() || self.is_set("super.users");
+        let may_have_authorizer = self.has_authorizer() || self.is_set("super.users");
         if may_have_authorizer || self.boolean_value(OPEN_ACCESS) {
             return Ok(());
         }

@@ -40,6 +40,13 @@ impl SystemProperties {
         Some(value.strip_prefix("file:").unwrap_or(value))
     }
 
+    /// Whether Java would open only IPv4 sockets.
+    pub(super) fn prefers_ipv4_stack(&self) -> bool {
+        self.0
+            .get("java.net.preferIPv4Stack")
+            .is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    }
+
     /// Reads the first of these sections that has a module. Returns its place for error messages,
     /// and its modules; `None` if no JAAS file is named.
     pub(super) fn read_jaas_section(

@@ -25,9 +25,8 @@ use crate::nodes::broker::hosted_node::{BrokerMessage, UserCode};
 use crate::nodes::broker::listeners::Listeners;
 use crate::nodes::broker::socket_thread::SocketThread;
 use crate::nodes::broker::start::{NodeParts, failed_start, wait_until_started};
-use crate::nodes::{
-    BrokerHandle, BrokerSpec, MetadataWatch, RunningBroker, check_derived_raft_fields, run_blocking,
-};
+use crate::nodes::tuning::check_timeouts;
+use crate::nodes::{BrokerHandle, BrokerSpec, MetadataWatch, RunningBroker, run_blocking};
 
 /// How long a worker that leaves waits for controllers that do not respond. It outlasts a failover.
 const LEAVE_SILENCE_TIMEOUT: Duration = Duration::from_secs(6);
@@ -251,7 +250,11 @@ impl WorkerSpec {
                  WorkerSpec::with_max_shards",
             ));
         }
-        check_derived_raft_fields(&self.broker.raft, self.broker.node)?;
+        self.broker.check_tuning()?;
+        check_timeouts([
+            ("the call timeout", Some(&mut self.config.call_timeout)),
+            ("the prepare timeout", Some(&mut self.config.prepare_timeout)),
+        ])?;
 
         if Address::is_wildcard(&self.config.address) {
             return Err(StartError::invalid_config(format!(

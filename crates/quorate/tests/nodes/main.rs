@@ -7,6 +7,7 @@ mod broker;
 mod client;
 mod common;
 mod connection_limits;
+mod extreme_settings;
 mod faults;
 mod feature_pairs;
 mod fetch;

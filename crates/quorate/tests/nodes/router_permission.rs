@@ -8,15 +8,17 @@ use quorate::client::Client;
 use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
 use quorate::metadata::{
     AclOperation, AclPermission, ConfigKind, ConfigResource, MetadataImage, PatternType,
-    ResourceType,
+    ResourceType, decode_snapshot,
 };
+use quorate::protocol::extensions::{ConfirmedRead, Extension};
 use quorate::protocol::messages::alter_user_scram_credentials::ScramCredentialUpsertion;
 use quorate::protocol::messages::create_acls::AclCreation;
 use quorate::protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig,
 };
 use quorate::protocol::messages::{
-    AlterUserScramCredentialsRequest, CreateAclsRequest, IncrementalAlterConfigsRequest,
+    AlterUserScramCredentialsRequest, CreateAclsRequest, DescribeClusterRequest,
+    IncrementalAlterConfigsRequest,
 };
 use quorate::routing::Routes;
 use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig, Secret};
@@ -39,8 +41,8 @@ async fn start_controller(chunk_bytes: Option<u32>) -> (StandaloneController, Cl
     let mut first_segment = PathBuf::new();
     let controller = StandaloneController::start(|mut spec| {
         first_segment = spec.metadata_log_dir.join(format!("__cluster_metadata-0/{:020}.log", 0));
-        let users =
-            ["admin", "router", "observer"].map(|user| (user.to_owned(), Secret::new("pw")));
+        let users = ["admin", "router", "observer", "stranger"]
+            .map(|user| (user.to_owned(), Secret::new("pw")));
         let plain = MechanismConfig::new(users);
         let sasl = SaslConfig::new([(Mechanism::Plain, plain)]);
         spec.listeners[0].security = ListenerSecurity::default().with_sasl(sasl);
@@ -159,4 +161,41 @@ async fn the_permission_of_a_router_allows_no_stored_copy() {
         AdminClient::new(&controller.address).unwrap().with_client_security(login("router"));
     let error = admin.backup(directory.path().join("backup")).await.unwrap_err().to_string();
     assert!(error.contains("quorate:observer"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_follower_of_the_metadata_gets_an_excerpt_and_it_has_no_secrets() {
+    let (controller, admin, _) = start_controller(None).await;
+    store_secrets(&admin, "hunter2").await;
+    let ask = async |user| {
+        let endpoint_type = DescribeClusterRequest::CONTROLLERS;
+        let mut request = DescribeClusterRequest { endpoint_type, ..Default::default() };
+        ConfirmedRead { topics: vec!["t".into()], ..Default::default() }
+            .add_to(&mut request.unknown_tags);
+
+        let client = Client::connect_lazily(&controller.address, login(user).connection_config());
+        ConfirmedRead::find_in(&client.unwrap().send(&request).await.unwrap().unknown_tags)
+    };
+
+    assert_eq!(ask("stranger").await, None);
+    for user in ["router", "observer", "admin"] {
+        let snapshot = ask(user).await.unwrap().snapshot;
+        let image = decode_snapshot(Default::default(), &snapshot).unwrap().image;
+        assert_eq!(image.configs().iter().count(), 0);
+        assert!(image.scram().get(ScramMechanism(1), "alice").is_none());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_observer_starts_with_the_latest_change_although_no_further_record_is_written() {
+    let controller = StandaloneController::start(|mut spec| {
+        spec.config.max_idle_interval = None;
+        spec
+    })
+    .await;
+    store_secrets(&Client::connect(&controller.address).await.unwrap(), "latest").await;
+
+    let routes = Routes::start(ObserverSpec::new(&controller.address).unwrap());
+    let image = timeout(TIMEOUT, routes).await.unwrap().unwrap().image();
+    assert_eq!(secrets(&image).1, Some("77777"));
 }

@@ -46,13 +46,17 @@ enum Fault {
     PrepareHangs,
 }
 
-struct Recorder {
+pub struct Recorder {
     name: &'static str,
     calls: Calls,
     fault: Fault,
 }
 
 impl Recorder {
+    pub fn faultless(name: &'static str) -> Recorder {
+        Recorder { name, calls: Calls::default(), fault: Fault::None }
+    }
+
     fn record(&self, call: impl Into<String>, shard: i32) {
         self.calls.lock().push((self.name, call.into(), shard));
     }

@@ -43,7 +43,14 @@ pub struct Mark {
 
 impl Mark {
     pub fn run(&self, mark: BrokerMark, plugins: &Plugins) -> anyhow::Result<bool> {
+        // Kafka's controllers would store the mark for a controller's id too.
         let id = NodeId(self.id);
+        if self.controllers.read_metadata()?.broker(id).is_none() {
+            bail!(
+                "cannot {mark} broker {id}: it is not registered; `quorate brokers list` shows all"
+            );
+        }
+
         self.controllers
             .administer(async |admin| match mark {
                 BrokerMark::Drain => admin.drain(id).await,

@@ -28,8 +28,9 @@ use quorate::types::ErrorCode;
 
 use self::proposal::{Choices, ComparedPartition, Outcome, Proposal};
 use super::controller_args::ControllerArgs;
-use super::{ClientArgs, check_error, connection_config, error_text, shell_quote};
+use super::{ClientArgs, check_error, connection_config, error_text};
 use crate::output;
+use crate::shell::{shell_path, shell_quote, with_topic};
 
 const ELECTIONS_PER_REQUEST: usize = 1_000;
 
@@ -121,7 +122,17 @@ impl Elect {
         } else {
             report::print_refusals(&proposals);
             let command_with = |choices: &Choices| self.command_with(choices, &proposals, &client);
-            let lines = report::summary_lines(&proposals, offline, &self.choices, command_with);
+            let connection = report::ConnectionOptions {
+                controllers: client.shell_arguments(),
+                brokers: self.broker_options(),
+            };
+            let lines = report::summary_lines(
+                &proposals,
+                offline,
+                &self.choices,
+                &connection,
+                command_with,
+            );
             lines.iter().for_each(output::print_progress);
         }
         Ok(offline == 0)
@@ -159,17 +170,23 @@ impl Elect {
         // `--winner` needs a topic, and is only offered if all partitions have the same one.
         let of_winner =
             choices.winner.and(proposals.first()).map(|first| &first.partition.state.topic);
-        let mut words = vec!["quorate topics elect".to_owned()];
-        words.extend(self.topic.as_ref().or(of_winner).map(|topic| shell_quote(topic)));
-        words.push(format!("{choices} --execute {}", client.shell_arguments()));
+        let options =
+            format!("{choices} --execute {}{}", client.shell_arguments(), self.broker_options());
+        match self.topic.as_ref().or(of_winner) {
+            Some(topic) => with_topic("quorate topics elect", topic, &options),
+            None => format!("quorate topics elect {options}"),
+        }
+    }
 
-        if let Some(listener) = &self.broker_listener {
-            words.push(format!("--broker-listener {}", shell_quote(listener)));
-        }
-        if let Some(file) = &self.broker_config {
-            words.push(format!("--broker-config {}", shell_quote(&file.to_string_lossy())));
-        }
-        words.join(" ")
+    /// The options for stock brokers, each after a space.
+    fn broker_options(&self) -> String {
+        let listener = self
+            .broker_listener
+            .iter()
+            .map(|name| format!(" --broker-listener={}", shell_quote(name)));
+        let config =
+            self.broker_config.iter().map(|file| format!(" --broker-config {}", shell_path(file)));
+        listener.chain(config).collect()
     }
 
     /// Describes the partitions once the running brokers have reported, or have stopped making

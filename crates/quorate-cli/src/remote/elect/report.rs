@@ -13,12 +13,21 @@ use serde_json::json;
 use super::proposal::{Choices, ComparedPartition, Outcome, Proposal, Replica};
 use crate::output::{print_error, print_verdict_json};
 use crate::remote::rebalance::join_ids;
+use crate::shell::with_topic;
 
 /// Up to so many partitions are shown with the logs of all their replicas.
 const MAX_DETAILED_PARTITIONS: usize = 10;
 
 /// The same limit for undecided partitions that one command settles.
 const MAX_SIMILAR_PARTITIONS: usize = 2;
+
+/// The options of this command with which the printed commands connect.
+#[derive(Default)]
+pub struct ConnectionOptions {
+    pub controllers: String,
+    /// The options for stock brokers, each after a space.
+    pub brokers: String,
+}
 
 /// Describes the partitions whose winners are accepted. A loss is always shown with the logs.
 pub fn accepted_lines(proposals: &[Proposal<'_>]) -> Vec<String> {
@@ -59,6 +68,7 @@ pub fn summary_lines(
     proposals: &[Proposal<'_>],
     offline: usize,
     choices: &Choices,
+    connection: &ConnectionOptions,
     command_with: impl Fn(&Choices) -> String,
 ) -> Vec<String> {
     if proposals.is_empty() && offline == 0 {
@@ -90,7 +100,7 @@ pub fn summary_lines(
     }
     for proposal in detailed {
         lines.push(String::new());
-        lines.extend(decision_lines(proposal, choices));
+        lines.extend(decision_lines(proposal, choices, connection));
     }
 
     if let Some(common) = common {
@@ -105,7 +115,11 @@ pub fn summary_lines(
     lines
 }
 
-fn decision_lines(proposal: &Proposal<'_>, choices: &Choices) -> Vec<String> {
+fn decision_lines(
+    proposal: &Proposal<'_>,
+    choices: &Choices,
+    connection: &ConnectionOptions,
+) -> Vec<String> {
     let partition = proposal.partition;
     let situation = match proposal.winner {
         Some(winner) => format!("broker {} is proposed, but may lack records", winner.id()),
@@ -129,13 +143,12 @@ fn decision_lines(proposal: &Proposal<'_>, choices: &Choices) -> Vec<String> {
     let alternatives = choices.alternatives(partition);
     if !alternatives.is_empty() {
         lines.push(
-            "  To elect a replica now, copy the partition's files, and run --execute with one of these:"
+            "  To elect a replica now, copy the partition's files, and run one of these:"
                 .to_owned(),
         );
     }
     for (options, winner) in alternatives {
-        let selection = format!("{} --partition {}", partition.state.topic, partition.state.index);
-        lines.push(format!("    {selection} {options}"));
+        lines.push(elect_command(partition, &format!("{options} --execute"), connection));
         lines.push(format!(
             "      elects broker {}, whose log {}",
             winner.id(),
@@ -150,7 +163,7 @@ fn decision_lines(proposal: &Proposal<'_>, choices: &Choices) -> Vec<String> {
     }
 
     if partition.replicas.iter().all(|replica| !replica.is_running) {
-        lines.extend(empty_partition_lines(partition));
+        lines.extend(empty_partition_lines(partition, connection));
     }
 
     let is_withheld = |replica: &Replica| replica.state.can_lead && !partition.may_offer(replica);
@@ -165,7 +178,10 @@ fn decision_lines(proposal: &Proposal<'_>, choices: &Choices) -> Vec<String> {
 }
 
 /// The last resort for a partition that has no replica to elect.
-fn empty_partition_lines(partition: &ComparedPartition) -> Vec<String> {
+fn empty_partition_lines(
+    partition: &ComparedPartition,
+    connection: &ConnectionOptions,
+) -> Vec<String> {
     let mut lines = vec![
         "  If all those brokers and their disks are gone for good, this partition alone comes back empty on the brokers \
          that you name:"
@@ -173,13 +189,23 @@ fn empty_partition_lines(partition: &ComparedPartition) -> Vec<String> {
     ];
 
     let registered = partition.replicas.iter().filter(|replica| !replica.is_unregistered());
-    lines.extend(
-        registered.map(|replica| format!("    quorate brokers unregister {}", replica.id())),
-    );
+    lines.extend(registered.map(|replica| {
+        format!("    quorate brokers unregister {} {}", replica.id(), connection.controllers)
+    }));
 
-    let OfflinePartition { topic, index, .. } = &partition.state;
-    lines.push(format!("    quorate topics elect {topic} --partition {index} --empty-on ID,…"));
+    lines.push(elect_command(partition, "--empty-on ID,…", connection));
     lines
+}
+
+fn elect_command(
+    partition: &ComparedPartition,
+    options: &str,
+    connection: &ConnectionOptions,
+) -> String {
+    let OfflinePartition { topic, index, .. } = &partition.state;
+    let ConnectionOptions { controllers, brokers } = connection;
+    let options = format!("--partition {index} {options} {controllers}{brokers}");
+    with_topic("    quorate topics elect", topic, &options)
 }
 
 /// What makes a replica's log readable, and lets the replica lead.
@@ -351,7 +377,9 @@ mod tests {
             accepted[98].contains("only the missing disk or files of broker 1 hold will be lost")
         );
 
-        let summary = summary_lines(&proposals, 100, &choices, |_| unreachable!()).join("\n");
+        let summary =
+            summary_lines(&proposals, 100, &choices, &Default::default(), |_| unreachable!())
+                .join("\n");
         let mut rest = summary.as_str();
         for expected in [
             "elect the winners of 98 of them",
@@ -376,7 +404,8 @@ mod tests {
             partition.replicas[1].is_running = has_failed_directory;
 
             let choices = Choices::default();
-            let lines = decision_lines(&choices.propose(&partition), &choices).join("\n");
+            let lines = decision_lines(&choices.propose(&partition), &choices, &Default::default())
+                .join("\n");
             assert_eq!(lines.contains("brokers unregister"), !has_failed_directory, "{lines}");
         }
     }
@@ -389,7 +418,9 @@ mod tests {
         let choices = Choices::default();
         let proposals: Vec<_> =
             partitions.iter().map(|partition| choices.propose(partition)).collect();
-        summary_lines(&proposals, 100, &choices, |common| format!("elect {common}"))
+        summary_lines(&proposals, 100, &choices, &Default::default(), |common| {
+            format!("elect {common}")
+        })
     }
 
     #[test]

@@ -184,6 +184,7 @@ fn describe_broker_configs(
     let context = DescribeConfigsContext {
         image: request.metadata(),
         node_id: router.node,
+        is_broker: true,
         static_configs: &router.static_configs,
         described_settings: &router.config.described_settings,
         topic_config_keys: &router.config.topic_config_keys,

@@ -16,6 +16,10 @@ const SIMILAR_SIZE_CANDIDATES: usize = 8;
 /// How many other replicas are compared by topic.
 const ANY_SIZE_CANDIDATES: usize = 12;
 
+/// While topics must stay spread, few partitions can move. A search for further candidates then
+/// ends after this many partitions. Other plans would need more moves with that limit.
+const MAX_SEARCHED_WHILE_SPREAD: usize = 64;
+
 /// What a broker has. The derived order is that of [`Measure::Replicas`], and by bytes if equal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 struct BrokerTotals {
@@ -70,9 +74,8 @@ pub(crate) struct ReplicaBalancer<'a> {
     loads: BrokerLoads<(u128, u128)>,
     /// What each broker has of each topic, sorted by topic.
     topic_totals: Vec<Vec<(usize, BrokerTotals)>>,
-    /// The first movable partition of each topic, if moves that make a topic less even are
-    /// forbidden.
-    spread_topics: Option<BTreeMap<usize, usize>>,
+    /// Whether moves that make a topic less even are forbidden.
+    keeps_topics_spread: bool,
     /// For two brokers, the first partition that may be movable from the one to the other. It saves
     /// searching the same partitions again. The list of a broker is empty until it is needed.
     first_movable_cache: Vec<Vec<usize>>,
@@ -118,7 +121,7 @@ impl<'a> ReplicaBalancer<'a> {
             loads: BrokerLoads::new(Vec::new()),
             other_amounts: None,
             topic_totals: vec![Vec::new(); ids.len()],
-            spread_topics: None,
+            keeps_topics_spread: false,
             first_movable_cache: vec![Vec::new(); ids.len()],
             tolerance: Tolerance::BYTES,
             mean_level: None,
@@ -264,12 +267,7 @@ impl<'a> ReplicaBalancer<'a> {
 
     /// Forbids moves that make a topic less even.
     pub(super) fn keep_topics_spread(&mut self) {
-        let last_to_first = self.partitions.iter().enumerate().rev();
-        let mut first = BTreeMap::new();
-        for (number, partition) in last_to_first {
-            first.insert(partition.topic_number, number);
-        }
-        self.spread_topics = Some(first);
+        self.keeps_topics_spread = true;
     }
 
     /// The amount of each broker by the measure, including that of other partitions.
@@ -361,13 +359,6 @@ impl<'a> ReplicaBalancer<'a> {
         self.has_moved[number] = true;
         self.update_may_leave_rack(number);
 
-        // Other partitions of the topic may now be movable off `to`, or onto `from`.
-        if let Some(first) = self.spread_topics.as_ref().and_then(|first| first.get(&topic)) {
-            let lower = |cached: &mut usize| *cached = (*cached).min(*first);
-            self.first_movable_cache[to].iter_mut().for_each(lower);
-            self.first_movable_cache.iter_mut().filter_map(|row| row.get_mut(from)).for_each(lower);
-        }
-
         // The replicas of the partition may now be movable to other brokers than before.
         for slot in 0..self.partitions[number].replicas.len() {
             let from = self.partitions[number].replicas[slot];
@@ -389,7 +380,7 @@ impl<'a> ReplicaBalancer<'a> {
         if !self.is_receiver[to] || replicas.contains(&to) {
             return false;
         }
-        if self.spread_topics.is_some() {
+        if self.keeps_topics_spread {
             let [more, less] = [from, to].map(|broker| {
                 let amount = self.topic_totals(topic_number, broker).load(self.measure).0;
                 self.planner.weighted(broker, amount)
@@ -405,9 +396,7 @@ impl<'a> ReplicaBalancer<'a> {
             return false;
         }
         let slot = replicas.iter().position(|broker| *broker == from).unwrap_or(0);
-        let after = self.violations_after(number, slot, to);
-        (after == 0 || after <= self.violations(number))
-            && rules.keeps_domains(topic_number, replicas, slot, to)
+        rules.allows_move(topic_number, replicas, slot, to)
     }
 
     fn keeps_racks_even(&self, replicas: &[usize], from: usize, to: usize) -> bool {
@@ -467,6 +456,8 @@ impl<'a> ReplicaBalancer<'a> {
         };
         let samples = (first + self.moves.len() % interval..).step_by(interval).take(sample_count);
 
+        let max_searched =
+            if self.keeps_topics_spread { MAX_SEARCHED_WHILE_SPREAD } else { usize::MAX };
         let nearest = |may_have_moved: bool| {
             let is_suitable = |number: &usize| {
                 (may_have_moved || !self.has_moved[*number]) && self.is_movable(*number, from, to)
@@ -474,17 +465,23 @@ impl<'a> ReplicaBalancer<'a> {
             let smaller = self.partitions_on_broker[from]
                 .range(first..middle)
                 .rev()
+                .take(max_searched)
                 .copied()
                 .filter(is_suitable)
                 .take(SIMILAR_SIZE_CANDIDATES);
             let larger = self.partitions_on_broker[from]
                 .range(middle..)
+                .take(max_searched)
                 .copied()
                 .take_while(|number| self.partitions[*number].replica_bytes <= max)
                 .filter(is_suitable)
                 .take(SIMILAR_SIZE_CANDIDATES);
             let samples = samples.clone().filter_map(|start| {
-                self.partitions_on_broker[from].range(start..).copied().find(is_suitable)
+                self.partitions_on_broker[from]
+                    .range(start..)
+                    .take(max_searched)
+                    .copied()
+                    .find(is_suitable)
             });
             smaller.chain(larger).chain(samples).min_by_key(|number| {
                 let partition = &self.partitions[*number];
@@ -495,7 +492,8 @@ impl<'a> ReplicaBalancer<'a> {
             })
         };
 
-        nearest(false).or_else(|| nearest(true))
+        let fits = self.partitions[first].replica_bytes <= max;
+        nearest(false).or_else(|| nearest(true)).or(fits.then_some(first))
     }
 
     /// Moves a replica between two brokers if there is a suitable one.
@@ -554,6 +552,14 @@ impl BalanceLoads for ReplicaBalancer<'_> {
 
     fn has_moves_left(&self) -> bool {
         self.moves.len() < self.max_moves
+    }
+
+    /// A move can make other partitions of its topic movable. To search for them after each move
+    /// would take quadratic time.
+    fn begin_pass(&mut self) {
+        if self.keeps_topics_spread {
+            self.first_movable_cache.iter_mut().for_each(Vec::clear);
+        }
     }
 
     fn relieve_broker(&mut self, from: usize) -> Result<(), Vec<usize>> {

@@ -10,8 +10,15 @@ impl ReplicaBalancer<'_> {
     /// fewer replicas of the partition. After [`RebalanceError::Undrainable`], the moves of all
     /// other partitions are planned.
     pub(crate) fn move_where_necessary(&mut self) -> Result<(), RebalanceError> {
+        self.repair(0..self.partitions.len())
+    }
+
+    fn repair(
+        &mut self,
+        numbers: impl DoubleEndedIterator<Item = usize>,
+    ) -> Result<(), RebalanceError> {
         // Large partitions first: the small ones then compensate for differences.
-        for number in (0..self.partitions.len()).rev() {
+        for number in numbers.rev() {
             self.drain_partition(number)?;
             if !self.has_moves_left() || self.partitions[number].replicas.contains(&REMOVED_BROKER)
             {
@@ -19,12 +26,14 @@ impl ReplicaBalancer<'_> {
             }
 
             let partition = &mut self.partitions[number];
-            self.planner.rules.choose_leader(partition.topic_number, &mut partition.replicas);
+            let mut violations =
+                self.planner.rules.choose_leader(partition.topic_number, &mut partition.replicas);
             // This ends: a move lowers the violations, or evens out the racks without raising them.
             while let Some((slot, to)) =
-                self.move_for_rules(number).or_else(|| self.move_to_other_rack(number))
+                self.move_for_rules(number, violations).or_else(|| self.move_to_other_rack(number))
             {
                 self.put_replica(number, slot, to);
+                violations = self.violations(number);
             }
         }
         self.report_undrainable()
@@ -41,7 +50,8 @@ impl ReplicaBalancer<'_> {
 
             // A move for the balance can make a repair possible. It never undoes one, so this ends.
             let before = self.moves.len();
-            self.move_where_necessary()?;
+            let moved = Vec::from_iter((0..self.partitions.len()).filter(|at| self.has_moved[*at]));
+            self.repair(moved.into_iter())?;
             if self.moves.len() == before {
                 return Ok(());
             }
@@ -136,9 +146,8 @@ impl ReplicaBalancer<'_> {
     }
 
     /// A replica's position in the partition's list, and a broker on which the partition has fewer
-    /// violations.
-    fn move_for_rules(&self, number: usize) -> Option<(usize, usize)> {
-        let before = self.violations(number);
+    /// violations than `before`.
+    fn move_for_rules(&self, number: usize, before: u32) -> Option<(usize, usize)> {
         if before == 0 {
             return None;
         }

@@ -35,9 +35,9 @@ use crate::box_future::BoxFuture;
 use crate::nodes::event_handler::log_broker_events;
 use crate::nodes::log_directories::{CheckedDirectories, DirectoryLock, check_log_directories};
 use crate::nodes::observer::{ANONYMOUS_REPLICA_ID, open_memory_log};
+use crate::nodes::tuning::{check_timeouts, check_tuning};
 use crate::nodes::{
-    ControllerSpec, LatestMetadata, RunningController, check_derived_raft_fields,
-    check_snapshot_config, describe_login_limit, run_blocking,
+    ControllerSpec, LatestMetadata, RunningController, describe_login_limit, run_blocking,
 };
 
 /// The timeout of the first registration: in effect none.
@@ -110,10 +110,17 @@ impl BrokerSpec {
         self.start_boxed().await
     }
 
+    pub(crate) fn check_tuning(&mut self) -> Result<(), StartError> {
+        check_tuning(self.node, &mut self.raft, &mut self.snapshots, &mut self.limits)?;
+        check_timeouts([
+            ("the heartbeat interval", Some(&mut self.heartbeat_interval)),
+            ("max_replica_lag_time", Some(&mut self.max_replica_lag_time)),
+        ])
+    }
+
     fn start_boxed(mut self) -> BoxFuture<'static, Result<RunningBroker, StartError>> {
         Box::pin(async move {
-            check_derived_raft_fields(&self.raft, self.node)?;
-            check_snapshot_config(&self.snapshots)?;
+            self.check_tuning()?;
             self.check_controller_of_file()?;
             self.take_cluster_id_of_controller()?;
             if self.is_from_addresses && self.controller.is_none() {

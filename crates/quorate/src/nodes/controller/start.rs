@@ -46,10 +46,8 @@ use super::{ControllerSpec, ListenerSpec, NODE_KIND};
 use crate::box_future::BoxFuture;
 use crate::nodes::format::default_features;
 use crate::nodes::log_directories::DirectoryLock;
-use crate::nodes::{
-    RunningController, check_derived_raft_fields, check_snapshot_config, describe_login_limit,
-    run_blocking,
-};
+use crate::nodes::tuning::{check_quotas, check_tuning};
+use crate::nodes::{RunningController, describe_login_limit, run_blocking};
 
 impl ControllerSpec {
     /// Opens the listeners and the directory, and starts the controller on the current tokio
@@ -96,8 +94,8 @@ impl ControllerSpec {
         tokio: &Handle,
         clock: Clock,
     ) -> Result<(RunningController, DirectoryLock), StartError> {
-        check_derived_raft_fields(&self.raft, self.node)?;
-        check_snapshot_config(&self.snapshots)?;
+        check_tuning(self.node, &mut self.raft, &mut self.snapshots, &mut self.limits)?;
+        check_quotas(&self.limits.quotas)?;
         self.config.validate().map_err(StartError::invalid_config)?;
 
         // A new value would silently drop the file's protections, such as its authorizer.
