@@ -65,7 +65,7 @@ impl Cluster {
 
         for topics in topics.chunks(500).map(<[_]>::to_vec) {
             let request = CreateTopicsRequest { topics, timeout_ms: 60_000, ..Default::default() };
-            let response = self.client.send_with_retries(&request, |_| false)?;
+            let response = self.client.send_to_controller(&request)?;
             ensure!(response.topics.iter().all(|topic| topic.error_code.is_none()), "{response:?}");
         }
         Ok(())

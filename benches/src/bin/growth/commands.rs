@@ -103,7 +103,7 @@ pub fn long_names(args: &Args, partitions: usize) -> anyhow::Result<Costs> {
     let topic = TopicPartitions { topic: "x".repeat(30_000), partitions, ..Default::default() };
     let request = ElectLeadersRequest { topic_partitions: Some(vec![topic]), ..Default::default() };
 
-    let (ms, response) = timed(|| Ok(cluster.client.send_with_retries(&request, |_| false)?))?;
+    let (ms, response) = timed(|| Ok(cluster.client.send_to_controller(&request)?))?;
     let bytes = response.to_bytes(2)?.len();
     Ok(vec![("ElectLeaders, ms", ms), ("its response, MiB", bytes as f64 / MIB)])
 }

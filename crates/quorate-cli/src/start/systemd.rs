@@ -55,6 +55,7 @@ impl Notifier {
 
     /// Reports that the start has succeeded. systemd kills a service whose report is lost, so a
     /// thread repeats the report while systemd's queue is full.
+    #[allow(clippy::disallowed_methods)] // The thread waits.
     pub fn notify_ready(&self) {
         if self.try_notify_ready() {
             return;

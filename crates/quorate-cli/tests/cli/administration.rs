@@ -116,7 +116,7 @@ fn the_steps_of_the_guides_work_at_the_controllers() {
 fn a_topic_of_two_pages_is_described_once_beside_a_denied_topic() {
     let mut cluster = ProcessCluster::new(true);
     let authorizer = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
-                      allow.everyone.if.no.acl.found=true\n";
+                      super.users=User:ANONYMOUS\n";
     add_settings(&cluster, authorizer);
     (1..=3).for_each(|id| cluster.start(id));
     let runtime = tokio::runtime::Runtime::new().unwrap();

@@ -255,6 +255,7 @@ fn describe_configs_error(cluster: &TestController, resource_type: i8, name: &st
     let config = AuthorizerConfig::default();
     let alice = Principal::user("alice");
     let context = DescribeConfigsContext {
+        is_broker: false,
         image: cluster.image(),
         node_id: NodeId(1),
         static_configs: &Default::default(),

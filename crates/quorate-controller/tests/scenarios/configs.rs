@@ -300,6 +300,7 @@ pub fn describe_resource(
     };
     let settings = [("log.retention.hours", "2"), ("log.retention.minutes", "90")];
     let context = DescribeConfigsContext {
+        is_broker: false,
         image: cluster.image(),
         node_id: NodeId(1),
         static_configs: &settings.map(|(name, value)| (name.to_string(), value.to_string())).into(),
@@ -323,6 +324,7 @@ fn the_size_of_a_describe_response_is_limited() {
     };
     let request = DescribeConfigsRequest { resources: vec![again; 4000], ..Default::default() };
     let context = DescribeConfigsContext {
+        is_broker: false,
         image: cluster.image(),
         node_id: NodeId(1),
         static_configs: &Default::default(),

@@ -96,6 +96,7 @@ fn a_standby_changes_log_levels_and_validate_only_changes_none() {
 #[test]
 fn a_node_describes_only_its_own_loggers() {
     let context = DescribeConfigsContext {
+        is_broker: false,
         image: &Default::default(),
         node_id: NodeId(1),
         static_configs: &BTreeMap::new(),

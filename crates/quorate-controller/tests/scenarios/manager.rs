@@ -568,6 +568,7 @@ fn describe(
     };
     let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
     let context = DescribeConfigsContext {
+        is_broker: false,
         image: cluster.image(),
         node_id: NodeId(1),
         static_configs: &BTreeMap::new(),

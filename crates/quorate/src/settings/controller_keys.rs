@@ -41,7 +41,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
         title: "Listeners",
         is_for_topics: false,
         keys: &[
-            supported_key("listeners", "if the host is empty or 0.0.0.0, the controller listens on all interfaces. Unless you set `advertised.listeners`, the controller then advertises its own address from `controller.quorum.voters`, or the machine's host name if there is no such address"),
+            supported_key("listeners", "if the host is empty or 0.0.0.0, the controller listens on all interfaces. With 0.0.0.0, that includes IPv6 only if an authorizer is set, and `KAFKA_OPTS` lacks `-Djava.net.preferIPv4Stack=true`. Unless you set `advertised.listeners`, the controller then advertises its own address from `controller.quorum.voters`, or the machine's host name if there is no such address"),
             supported_key("advertised.listeners", ""),
             supported_key("controller.listener.names", "controllers connect to each other through the first listener in the list"),
             supported_key("listener.security.protocol.map", "if you do not set this key, a controller listener such as `CONTROLLER` uses PLAINTEXT, provided that no listener is named `SSL`, `SASL_SSL` or `SASL_PLAINTEXT`"),

@@ -235,7 +235,7 @@ impl WorkerSpec {
         Ok((broker, status))
     }
 
-    fn check(&self) -> Result<(), StartError> {
+    fn check(&mut self) -> Result<(), StartError> {
         if self.broker.storage.is_some() || self.broker.controller.is_some() {
             return Err(StartError::invalid_config(
                 "a worker has neither a storage nor a controller; start a controller with its own spec",

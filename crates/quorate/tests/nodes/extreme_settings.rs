@@ -12,7 +12,7 @@ use quorate::{BrokerSpec, ControllerSpec, ManagerClient, StartError};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::common::{StandaloneController, TIMEOUT};
+use crate::common::{DatalessBroker, StandaloneController, TIMEOUT};
 use crate::manager::Claims;
 
 trait Extremes: Sized {
@@ -36,8 +36,10 @@ impl<T: Extremes + Copy> Extremes for Option<T> {
     const BOTH: [Option<T>; 2] = [Some(T::BOTH[0]), Some(T::BOTH[1])];
 }
 
-/// The name of a setting, and what gives a spec the extreme with an index.
-type Setting<S> = (&'static str, fn(S, usize) -> S);
+/// Gives a spec the extreme with an index.
+type Setter<S> = fn(S, usize) -> S;
+
+type Setting<S> = (&'static str, Setter<S>);
 
 macro_rules! fields {
     ($spec:ty: $($($field:ident).+),* $(,)?) => {
@@ -77,7 +79,7 @@ macro_rules! methods {
 }
 
 /// `run` starts a node with one extreme setting, uses it and stops it.
-async fn check_all<S: 'static, F>(settings: Vec<Setting<S>>, run: fn(Setting<S>, usize) -> F)
+async fn check_all<S: 'static, F>(settings: Vec<Setting<S>>, run: fn(Setter<S>, usize) -> F)
 where
     F: Future<Output = Result<(), StartError>> + Send + 'static,
 {
@@ -86,7 +88,7 @@ where
         let mut cases = JoinSet::new();
         for (setting, index) in some.iter().flat_map(|setting| [(*setting, 0), (*setting, 1)]) {
             let name = setting.0.rsplit('.').next().unwrap().trim();
-            let case = tokio::spawn(timeout(TIMEOUT, run(setting, index)));
+            let case = tokio::spawn(timeout(TIMEOUT, run(setting.1, index)));
             cases.spawn(async move {
                 match case.await {
                     Ok(Ok(Ok(()))) => None,
@@ -111,20 +113,23 @@ async fn each_setting_of_a_controller() {
         config.unclean_recovery_timeout, config.replace_after, config.mutation_quota_window,
     );
 
-    check_all([shared_fields!(ControllerSpec), own].concat(), async |(_, set), index| {
-        let data = tempfile::tempdir().unwrap();
-        let spec = ControllerSpec::standalone(data.path().join("controller"), "127.0.0.1:0")?;
-        let controller = set(spec, index).start().await?;
+    check_all(
+        [shared_fields!(ControllerSpec), own].concat(),
+        |set: Setter<ControllerSpec>, index| async move {
+            let data = tempfile::tempdir().unwrap();
+            let spec = ControllerSpec::standalone(data.path().join("controller"), "127.0.0.1:0")?;
+            let controller = set(spec, index).start().await?;
 
-        let address = controller.address().to_string();
-        let broker = BrokerSpec::new(NodeId(11), data.path().join("broker"), &address)?;
-        let broker = broker.with_address("broker").start().await.unwrap();
-        AdminClient::new(&address).unwrap().pause_balancer().await.unwrap();
+            let address = controller.address().to_string();
+            let broker = BrokerSpec::new(NodeId(11), data.path().join("broker"), &address)?;
+            let broker = DatalessBroker::start(broker.with_address("broker")).await.unwrap();
+            AdminClient::new(&address).unwrap().pause_balancer().await.unwrap();
 
-        broker.shutdown().await.unwrap();
-        controller.shutdown().await.unwrap();
-        Ok(())
-    })
+            broker.shutdown().await.unwrap();
+            controller.shutdown().await.unwrap();
+            Ok(())
+        },
+    )
     .await;
 }
 
@@ -137,16 +142,19 @@ async fn each_setting_of_a_broker() {
         "weight" => with_weight,
     );
 
-    check_all([shared_fields!(BrokerSpec), own, methods].concat(), async |(_, set), index| {
-        let controller = StandaloneController::start(|spec| spec).await;
-        let directory = controller.directory.path().join("broker");
-        let spec = BrokerSpec::new(NodeId(11), directory, &controller.address)?;
-        let broker = set(spec.with_address("broker"), index).start().await?;
+    check_all(
+        [shared_fields!(BrokerSpec), own, methods].concat(),
+        |set: Setter<BrokerSpec>, index| async move {
+            let controller = StandaloneController::start(|spec| spec).await;
+            let directory = controller.directory.path().join("broker");
+            let spec = BrokerSpec::new(NodeId(11), directory, &controller.address)?;
+            let broker = DatalessBroker::start(set(spec.with_address("broker"), index)).await?;
 
-        AdminClient::new(&controller.address).unwrap().pause_balancer().await.unwrap();
-        broker.shutdown().await.unwrap();
-        Ok(())
-    })
+            AdminClient::new(&controller.address).unwrap().pause_balancer().await.unwrap();
+            broker.shutdown().await.unwrap();
+            Ok(())
+        },
+    )
     .await;
 }
 
@@ -161,14 +169,14 @@ async fn each_setting_of_a_worker() {
         "max_concurrent_calls" => with_max_concurrent_calls,
     );
 
-    check_all(methods, async |(_, set), index| {
+    check_all(methods, |set: Setter<WorkerSpec>, index| async move {
         let controller = StandaloneController::start(|spec| spec).await;
         let spec = WorkerSpec::new(&controller.address)?.with_address("worker");
         let worker = set(spec, index).start(crate::shards::Recorder::faultless("worker")).await?;
 
         let admin = AdminClient::new(&controller.address).unwrap();
         admin.create_single_owner_topic("t", 2).await.unwrap();
-        drop(worker.shutdown().await);
+        drop(worker.leave().await);
         Ok(())
     })
     .await;
@@ -183,7 +191,7 @@ async fn each_timeout_of_a_client() {
         // A call with no time may fail, but must end.
         let admin = AdminClient::new(address).unwrap().with_timeout(limit);
         let paused = admin.pause_balancer().await;
-        admin.transfer_leader(None).await;
+        let _ = admin.transfer_leader(None).await;
         let backup =
             admin.backup(controller.directory.path().join(limit.as_secs().to_string())).await;
 
@@ -196,7 +204,7 @@ async fn each_timeout_of_a_client() {
         let manager = ManagerClient::<Claims>::new(address).unwrap().with_timeout(limit);
         assert!(manager.call(&"name".to_owned()).await.is_err(), "there is no manager");
 
-        let check = HealthCheck::new(address).unwrap().with_timeout(limit);
+        let check = HealthCheck::new(address).with_timeout(limit);
         let health = check.with_certificate_warning_period(limit).cluster().await;
 
         let works = [paused.is_ok(), backup.is_ok(), versions.is_ok(), health.cluster_id.is_some()];

@@ -78,8 +78,11 @@ fn the_files_and_messages_of_version_1_are_readable() {
     cluster.kill(A);
     cluster.epoch = 10;
     cluster.elect(&[A]);
-    let read = cluster.read(A, Freshness::Latest, 1);
-    assert_eq!(cluster.data(read), ["one".repeat(20), "two".repeat(20), "uncommitted".into()]);
+
+    // A read ends with its segment.
+    let reads = [1, 3].map(|from| cluster.read(A, Freshness::Latest, from));
+    assert_eq!(cluster.data(reads[0]), ["one".repeat(20), "two".repeat(20)]);
+    assert_eq!(cluster.data(reads[1]), ["uncommitted"]);
 
     let trimmed = Token { partition: partition(), offset: Offset(0), epoch: LeaderEpoch(1) };
     assert_eq!(cluster.commit(A, id(1, 0), "a retry"), trimmed);
