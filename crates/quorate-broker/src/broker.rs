@@ -313,7 +313,7 @@ impl Broker {
 
         // A start opens its replicas in many jobs, whose reports can share their heartbeats.
         let is_starting = !self.is_recovered && self.replicas.has_pending_changes();
-        if self.replicas.log_reporter.has_unsent_reports() && !is_starting {
+        if self.replicas.has_unsent_log_reports() && !is_starting {
             self.lifecycle.schedule_request_immediately(now);
         }
         self.drive(now);
@@ -428,7 +428,7 @@ impl Broker {
                     shards.on_response(id, response);
                 }
                 if let Some(Response::BrokerHeartbeat(response)) = &response
-                    && self.replicas.log_reporter.on_response(id, response)
+                    && self.replicas.log_reporter().on_response(id, response)
                 {
                     self.lifecycle.schedule_request_immediately(now);
                 }
@@ -486,8 +486,8 @@ impl Broker {
                         match &mut self.shards {
                             Some(shards) => shards.add_to_heartbeat(id, heartbeat),
                             None => {
-                                self.replicas.log_reporter.add_to_heartbeat(id, heartbeat);
-                                self.replicas.disk_reporter.add_to_heartbeat(now, heartbeat);
+                                self.replicas.log_reporter().add_to_heartbeat(id, heartbeat);
+                                self.replicas.disk_reporter().add_to_heartbeat(now, heartbeat);
                             }
                         }
 
@@ -626,8 +626,8 @@ impl Broker {
     fn request_unfencing_if_ready(&mut self, now: MonoTime) -> bool {
         if self.has_requested_unfencing
             || !self.is_recovered
-            || self.replicas.log_reporter.has_unsent_reports()
-            || (!self.is_worker() && !self.replicas.disk_reporter.has_first_result)
+            || self.replicas.has_unsent_log_reports()
+            || (!self.is_worker() && !self.replicas.has_first_measurement())
         {
             return false;
         }
@@ -679,5 +679,5 @@ impl Broker {
 
 /// Whether a broker is in a controlled shutdown, and waits for the permission to stop.
 fn is_awaiting_shutdown(broker: &BrokerRegistration) -> bool {
-    broker.in_controlled_shutdown && !broker.fenced && broker.worker.is_none()
+    broker.in_controlled_shutdown && !broker.fenced && broker.holds_replicas()
 }

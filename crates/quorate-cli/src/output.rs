@@ -136,14 +136,7 @@ fn exit_on_print_error(printed: io::Result<()>) {
 /// Returns an error and its causes in one line. A cause that is part of its error's message is not
 /// repeated.
 pub fn error_with_causes(error: &anyhow::Error) -> String {
-    let mut text = error.to_string();
-    for cause in error.chain().skip(1).map(ToString::to_string) {
-        if !text.ends_with(&cause) {
-            text.push_str(": ");
-            text.push_str(&cause);
-        }
-    }
-    text
+    quorate::types::__private::with_causes(&**error)
 }
 
 /// Prints a line about the progress or the verdict of a command, which continues if nobody reads

@@ -84,7 +84,7 @@
 //! `QuorumController` itself handles the rest: configurations, upgrades of the metadata's format,
 //! permissions (ACLs), quotas, passwords, login tokens, and *producer ids*, with which Kafka's
 //! brokers recognize a repeated write. Beyond Kafka, it assigns [`shards`] to workers, and balances
-//! shards and leaders.
+//! shards and leaders. Its *mover* replaces the replicas of dead brokers.
 //!
 //! # A controller with its own record types
 //!
@@ -95,6 +95,7 @@
 
 mod acls;
 mod balancer;
+mod balancer_status;
 mod client_quotas;
 pub mod cluster;
 mod configuration;
@@ -106,7 +107,9 @@ mod features;
 pub mod heartbeat;
 pub mod manager;
 mod manager_state;
+mod mover;
 mod partitions;
+mod planner;
 mod plugins;
 mod producer_ids;
 mod quorum_controller;
@@ -120,9 +123,10 @@ pub mod replication;
 mod scram;
 pub mod shards;
 
-pub use balancer::{
-    BalancerEvent, BalancerState, BalancerStatus, BlockedReplicas, DiskStatus, RebalanceStatus,
-    RepairStatus, WaitReason, WaitingPartitions,
+pub use balancer::BalancerState;
+pub use balancer_status::{
+    BalancerEvent, BalancerStatus, BlockedReplicas, DiskStatus, RebalanceStatus, RepairStatus,
+    WaitReason, WaitingPartitions,
 };
 pub use configuration::{LogLevel, Loggers, NodeSetting, TopicConfigKeys};
 pub use context::check_broker_epoch;

@@ -146,7 +146,7 @@ impl ManagerState {
     /// `quorate-broker`, which continues its heartbeats.
     pub fn on_metadata_fetch(&mut self, image: &MetadataImage, id: NodeId, now: MonoTime) {
         let Some(broker) =
-            image.broker(id).filter(|broker| broker.fenced && broker.worker.is_none())
+            image.broker(id).filter(|broker| broker.fenced && broker.holds_replicas())
         else {
             return;
         };

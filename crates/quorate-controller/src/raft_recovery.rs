@@ -157,7 +157,7 @@ fn recovered_snapshot(
 /// remaining ones still committed records. Only the last would stay eligible, which may be the
 /// broker that is lost.
 fn fence_all_brokers(source: &MetadataImage, recovery: &mut ImageRecovery) -> Result<(), Cause> {
-    for broker in source.brokers().filter(|broker| !broker.fenced && broker.worker.is_none()) {
+    for broker in source.data_brokers().filter(|broker| !broker.fenced) {
         recovery.apply(fence_broker_record(broker.id, broker.epoch).data)?;
     }
 

@@ -63,8 +63,7 @@ pub(crate) fn delta_events(delta: &Delta) -> DeltaEvents {
 fn broker_events(delta: &Delta, events: &mut Vec<KafkaEvent>) {
     for change in delta.brokers() {
         let broker = change.key;
-        let is_worker =
-            change.after.or(change.before).is_some_and(|broker| broker.worker.is_some());
+        let is_worker = change.after.or(change.before).is_some_and(|broker| broker.is_worker());
         let Some(after) = change.after else {
             events.push(KafkaEvent::BrokerRemoved { broker, is_worker });
             continue;

@@ -15,7 +15,7 @@ use quorate_metadata::{
     ConfigKind, Features, MetadataImage, MetadataStateMachine, Partition, PartitionId,
     SnapshotRecords, Topic,
 };
-use quorate_node::recovery::{RecoveryMargins, RecoveryPlan, SourceSummary};
+use quorate_node::recovery::{LogContinuation, RecoveryMargins, SourceSummary};
 use quorate_node::replica::{Codec, CodecError};
 use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::records::{
@@ -27,8 +27,8 @@ use quorate_types::{NodeId, Offset, RecoveryPoint, TopicId, VoterSet};
 
 use crate::codec::KafkaCodec;
 
-/// Summarizes a surviving log for a [`RecoveryPlan`], and returns its voters. `image` and `voters`
-/// are those at the end of the log. Static voters have neither directories nor endpoints.
+/// Summarizes a surviving log for a [`LogContinuation`], and returns its voters. `image` and
+/// `voters` are those at the end of the log. Static voters have neither directories nor endpoints.
 ///
 /// # Errors
 /// If the files of the log cannot be listed.
@@ -72,7 +72,7 @@ fn earlier_recoveries(files: &LogFiles<'_>) -> Vec<RecoveryPoint> {
 /// # Errors
 /// If a counter is too large to be raised, or the metadata cannot be written.
 pub fn recovered_snapshot(
-    plan: &RecoveryPlan,
+    plan: &LogContinuation,
     image: &MetadataImage,
     replaced: Option<&MetadataImage>,
     voters: Option<VoterSet>,
@@ -83,7 +83,7 @@ pub fn recovered_snapshot(
 }
 
 fn recover_image(
-    plan: &RecoveryPlan,
+    plan: &LogContinuation,
     source: &MetadataImage,
     replaced: Option<&MetadataImage>,
 ) -> Result<MetadataImage, ImageRecoveryError> {
@@ -143,7 +143,7 @@ pub struct RecoveryConflicts {
 
 /// Finds the conflicts that [`recovered_snapshot`] can resolve only by losing records.
 pub fn find_conflicts(
-    plan: &RecoveryPlan,
+    plan: &LogContinuation,
     image: &MetadataImage,
     replaced: &MetadataImage,
 ) -> RecoveryConflicts {
@@ -182,7 +182,7 @@ pub fn find_conflicts(
 
 /// Adds the changes of a replaced recovery to the recovered metadata of the chosen source.
 struct RecoveryMerge<'a> {
-    plan: &'a RecoveryPlan,
+    plan: &'a LogContinuation,
     source: &'a MetadataImage,
     recovery: &'a mut ImageRecovery,
 }
@@ -351,7 +351,7 @@ impl RecoveryMerge<'_> {
 
 /// The margin by which the replaced recoveries have raised the epochs of the partitions that they
 /// began with.
-fn replaced_margin(plan: &RecoveryPlan) -> i64 {
+fn replaced_margin(plan: &LogContinuation) -> i64 {
     let points = plan.replaced_points.iter();
     points.map(|point| i64::from(point.start.epoch.0) - i64::from(point.source.epoch.0)).sum()
 }
@@ -375,7 +375,7 @@ fn remove_restarted_replicas(partition: &mut PartitionRecord, has_restarted: imp
 
 /// Whether a topic was created after the replaced recovery. If the chosen source lacks an older
 /// one, that counts as deleted, and the source may have another topic with its name.
-fn is_new_topic(plan: &RecoveryPlan, topic: Topic<'_>) -> bool {
+fn is_new_topic(plan: &LogContinuation, topic: Topic<'_>) -> bool {
     topic.partition(0).is_none_or(|first| i64::from(first.leader_epoch.0) < replaced_margin(plan))
 }
 
@@ -393,7 +393,11 @@ struct MergedPartition {
 
 /// The ISR and the ELR of each version have the records that were acknowledged under it. So only
 /// the replicas that are in both may lead. The others catch up and join the ISR as always.
-fn merge_partition(plan: &RecoveryPlan, own: &Partition, replaced: &Partition) -> MergedPartition {
+fn merge_partition(
+    plan: &LogContinuation,
+    own: &Partition,
+    replaced: &Partition,
+) -> MergedPartition {
     // The count is negative for a partition that the replaced recovery has created.
     let change_count = i64::from(replaced.partition_epoch.0) - replaced_margin(plan);
     let is_replaced_newer = !(0..=i64::from(own.partition_epoch.0)).contains(&change_count);
@@ -459,12 +463,12 @@ mod tests {
     use super::*;
 
     /// Replaces a recovery with a margin of 1,000.
-    fn second_plan() -> RecoveryPlan {
+    fn second_plan() -> LogContinuation {
         let log = |end| SourceSummary { end, ..SourceSummary::default() };
-        let first = RecoveryPlan::new(&[log(OffsetAndEpoch::new(90, 5))], WallTime(0)).unwrap();
+        let first = LogContinuation::new(&[log(OffsetAndEpoch::new(90, 5))], WallTime(0)).unwrap();
         let recoveries = vec![first.point.clone()];
         let follower = SourceSummary { recoveries, ..log(first.point.start) };
-        RecoveryPlan::new(&[follower, log(OffsetAndEpoch::new(95, 5))], WallTime(0)).unwrap()
+        LogContinuation::new(&[follower, log(OffsetAndEpoch::new(95, 5))], WallTime(0)).unwrap()
     }
 
     /// The first member of the ISR leads.

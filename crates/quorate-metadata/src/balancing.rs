@@ -378,6 +378,14 @@ impl MetadataImage {
         self.broker_settings.get(&id)?.mark
     }
 
+    /// Whether the repair and the rebalancing may give replicas to this broker, now or after its
+    /// restart, if it has the room. It is registered, and is not marked, cordoned or dead.
+    pub fn may_receive_replicas(&self, id: NodeId) -> bool {
+        self.broker(id).is_some_and(|broker| broker.holds_replicas() && broker.is_placeable())
+            && self.broker_mark(id).is_none()
+            && !self.is_dead(id)
+    }
+
     /// Whether the broker stores no entries in one of its directories, because that directory is
     /// [out of space](DiskSpace::is_out_of_space).
     pub fn is_out_of_space(&self, id: NodeId) -> bool {

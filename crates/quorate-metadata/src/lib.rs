@@ -79,6 +79,7 @@ mod change;
 mod delta;
 #[cfg(feature = "directory")]
 pub mod directory;
+mod durability;
 mod image;
 mod image_sections;
 mod invalid_record;
@@ -135,6 +136,7 @@ pub use typed_table::Table;
 /// recovers a lost quorum. This module can change in any release.
 #[doc(hidden)]
 pub mod __private {
+    pub use crate::durability::{Durability, parse_min_isr};
     pub use crate::recovery::{ImageRecovery, ImageRecoveryError, raise_epoch};
     pub use crate::safe_defaults::safe_defaults_record;
     pub use crate::shards::ejection::worker_ejection_record;

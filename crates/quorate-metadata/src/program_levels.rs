@@ -180,7 +180,7 @@ impl MetadataImage {
             ranges: &controller.features,
         });
         let brokers = self.brokers().map(|broker| NodeFeatures {
-            role: if broker.worker.is_some() { "worker" } else { "broker" },
+            role: if broker.is_worker() { "worker" } else { "broker" },
             id: broker.id,
             is_fenced: broker.fenced,
             ranges: &broker.features,

@@ -161,7 +161,7 @@ impl ImageRecovery {
             }
         }
         self.wait_for_leases(&image)?;
-        for worker in image.brokers().filter(|broker| broker.worker.is_some()) {
+        for worker in image.workers() {
             let broker_id = worker.id.0;
             let broker_epoch = worker.epoch.0;
             self.apply(UnregisterBrokerRecord { broker_id, broker_epoch, ..Default::default() })?;

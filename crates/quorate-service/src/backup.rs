@@ -11,7 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use quorate_node::recovery::{RecoverError, write_directory};
+use quorate_node::recovery::{ContinuationError, write_directory};
 use quorate_node::replica::CodecError;
 use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader};
@@ -255,8 +255,8 @@ pub fn restore<S: StateMachine>(
         write_directory(&OsVfs, directory, &properties, source.end(), &mut content, now, &mut drop);
 
     written.map_err(|error| match error {
-        RecoverError::NotEmpty { directory, .. } => BackupError::NotEmpty { directory },
-        RecoverError::Storage(error) => BackupError::Storage(error),
+        ContinuationError::NotEmpty { directory, .. } => BackupError::NotEmpty { directory },
+        ContinuationError::Storage(error) => BackupError::Storage(error),
         error => BackupError::Record(CodecError::new(error)),
     })
 }

@@ -63,7 +63,7 @@ pub use voters::{Endpoint, ReplicaKey, VersionRange, Voter, VoterSet};
 #[doc(hidden)]
 pub mod __private {
     pub use crate::recovery_margins::{RecoveryMargins, clock_epoch, recovery_start};
-    pub use crate::text::{REJOIN_ADVICE, shorten, shorten_name};
+    pub use crate::text::{REJOIN_ADVICE, shorten, shorten_name, with_causes};
     pub use crate::time::MAX_TIMEOUT;
 }
 

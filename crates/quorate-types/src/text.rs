@@ -27,6 +27,18 @@ pub fn shorten_name(name: &str) -> Cow<'_, str> {
     shorten(name, MAX_NAME_BYTES)
 }
 
+/// An error and its causes on one line. A cause that its error quotes already is left out.
+pub fn with_causes(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(error.source(), |cause| cause.source()) {
+        let cause = cause.to_string();
+        if !text.ends_with(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

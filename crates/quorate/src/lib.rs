@@ -29,6 +29,7 @@
 //! | route your own requests to the owner of a shard or the leader of a partition | [`routing`] |
 //! | drain or label a worker, move a shard, or end a quarantine | [`admin`] |
 //! | take a backup, or check whether a node can be stopped safely | [`backup`], [`health`] |
+//! | recover from the loss of most controllers | [`recovery`] |
 //! | find the leader of a partition, or send any request | [`client::Client`] |
 //! | customize replica placement, topic policies or authorization | [`placement`], [`controller::Plugins`] |
 //! | replicate a state machine that has no workers | the crate `quorate-service` |
@@ -155,6 +156,7 @@ mod client_options;
 pub mod health;
 mod manager_client;
 mod nodes;
+pub mod recovery;
 pub mod routing;
 #[cfg(feature = "properties")]
 pub mod settings;
@@ -270,23 +272,10 @@ pub mod tls {
     pub use crate::certificates::watch_pem_files;
 }
 
-/// For `quorate recover`, which passes types of internal crates. This module can change in any
-/// release.
+/// For `quorate topics elect`. This module can change in any release.
 #[doc(hidden)]
 pub mod __private {
-    use quorate_metadata::MetadataImage;
-    use quorate_node::recovery::RecoveryPlan;
-
     pub use crate::stock_logs::{StockBroker, StockLog};
-
-    /// Recovers a controller in memory, and returns its metadata once it has committed.
-    pub fn rehearse_recovery(
-        plan: &RecoveryPlan,
-        image: &MetadataImage,
-        replaced: Option<&MetadataImage>,
-    ) -> Result<MetadataImage, crate::StartError> {
-        crate::backup::rehearse_recovery(plan, image, replaced)
-    }
 }
 
 /// Runs the code in the README and the documentation as doctests.

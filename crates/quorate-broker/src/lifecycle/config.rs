@@ -73,6 +73,10 @@ pub struct LifecycleConfig {
 }
 
 impl LifecycleConfig {
+    pub(crate) fn is_worker(&self) -> bool {
+        self.worker.is_some()
+    }
+
     /// Creates a configuration that a controller accepts as it is. The broker uses Kafka's default
     /// intervals, supports [all of Kafka's features](Features::supported) and users' tables.
     /// See [`directories`](Self::directories) for their ids; a worker has none.

@@ -152,7 +152,7 @@ impl BrokerLifecycleManager {
     /// [`LifecycleInput::ReadyToUnfence`].
     pub fn new(config: LifecycleConfig) -> BrokerLifecycleManager {
         BrokerLifecycleManager {
-            lists_tables: config.worker.is_some() || config.features.contains_key(Features::TABLES),
+            lists_tables: config.is_worker() || config.features.contains_key(Features::TABLES),
             config,
             state: BrokerState::NotRunning,
             epoch: None,
@@ -206,7 +206,7 @@ impl BrokerLifecycleManager {
                 self.schedule_request_immediately(now);
             }
             // The controller would give a worker's shards away without waiting for its lease.
-            LifecycleInput::WantFence(_) if self.config.worker.is_some() => {}
+            LifecycleInput::WantFence(_) if self.config.is_worker() => {}
             LifecycleInput::WantFence(wanted) => {
                 if std::mem::replace(&mut self.wants_fence, wanted) != wanted {
                     self.schedule_request_immediately(now);
@@ -383,7 +383,7 @@ impl BrokerLifecycleManager {
     ) {
         let is_outdated = self.lists_tables && !listed_tables;
         if !response.error_code.is_none() {
-            let is_expected = if self.config.worker.is_some() {
+            let is_expected = if self.config.is_worker() {
                 // A worker's first attempt can arrive before the controllers have registered. Its
                 // retries are frequent, so only some rejections are reported.
                 self.rejection_count % WORKER_REJECTIONS_PER_EVENT != 1
@@ -459,13 +459,13 @@ impl BrokerLifecycleManager {
                 }
 
                 // While a controller responds, only the leave timeout limits the handover.
-                if self.config.worker.is_some() {
+                if self.config.is_worker() {
                     self.shutdown_deadline = Some(now + self.config.controlled_shutdown_timeout);
                 }
                 if !self.is_shutdown_rejected {
                     self.is_shutdown_rejected = true;
                     FIRST_SHUTDOWN_RETRY_DELAY
-                } else if self.config.worker.is_some() {
+                } else if self.config.is_worker() {
                     // A worker reports each step of its handover at once anyway.
                     self.heartbeat_interval()
                 } else {
@@ -519,9 +519,7 @@ impl BrokerLifecycleManager {
             // Each registration attempt waits for its own commit, so on slow disks every attempt
             // would exceed a fixed timeout. A worker replaces this timeout once it knows its
             // session timeout.
-            if matches!(expired, PendingRequest::Registration { .. })
-                && self.config.worker.is_some()
-            {
+            if matches!(expired, PendingRequest::Registration { .. }) && self.config.is_worker() {
                 self.request_timeout = (2 * self.request_timeout).min(4 * REQUEST_TIMEOUT);
             }
 
@@ -587,7 +585,7 @@ impl BrokerLifecycleManager {
         };
 
         // A worker's lease relies on the session timeout in its registration instead.
-        if self.config.worker.is_none() {
+        if !self.config.is_worker() {
             BrokerSession::default().add_to(&mut request.unknown_tags);
         }
 

@@ -3,10 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_metadata::{ConfigKind, ConfigResource, MetadataImage};
+use quorate_metadata::__private::Durability;
+use quorate_metadata::MetadataImage;
 use quorate_types::{DirectoryId, NodeId, TopicId};
-
-const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 /// The settings of a broker's replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,17 +42,9 @@ impl ReplicaStorageConfig {
 
     /// The effective `min.insync.replicas`, in Kafka's order of precedence.
     pub(super) fn min_isr(&self, image: &MetadataImage, broker: NodeId, topic: TopicId) -> usize {
-        let configs = image.configs();
-        let topic = image.topics().by_id(topic);
-        let broker = || ConfigResource::new(ConfigKind::BROKER, broker.to_string());
-        let of_topic =
-            topic.and_then(|topic| configs.topic_config(topic.name(), MIN_INSYNC_REPLICAS));
-        let least = if self.hosts_store && of_topic.is_none() { 2 } else { 0 };
-        of_topic
-            .or_else(|| configs.get(&broker(), MIN_INSYNC_REPLICAS))
-            .or_else(|| configs.cluster_config(MIN_INSYNC_REPLICAS))
-            .and_then(|value| value.trim().parse().ok())
-            .unwrap_or(self.min_insync_replicas)
-            .max(least)
+        let settings = Durability::new(image).of_node(broker);
+        let own = image.topics().by_id(topic).and_then(|topic| settings.own_min_isr(topic.name()));
+        let least = if self.hosts_store { 2 } else { 0 };
+        own.unwrap_or_else(|| settings.min_isr(None).unwrap_or(self.min_insync_replicas).max(least))
     }
 }

@@ -88,12 +88,15 @@ mod checked_log;
 mod config;
 #[cfg(feature = "conformance")]
 pub mod conformance;
+mod disk_monitor;
 mod disk_reporter;
 mod found_replicas;
 mod hang_detector;
 mod isr_shrink_log;
+mod local_metadata;
 mod local_replicas;
 mod log_reporter;
+mod lost_entries;
 mod notifications;
 mod partition_isr;
 mod partition_replica;
@@ -104,6 +107,7 @@ mod replica_directory;
 mod replica_fetch;
 mod replica_log;
 mod replica_storage;
+mod replica_table;
 mod shared_isr;
 mod storage_jobs;
 #[cfg(feature = "store")]

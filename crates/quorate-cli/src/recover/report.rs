@@ -5,15 +5,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use quorate::metadata::MetadataImage;
+use quorate::metadata::balancing::REPLACE_AFTER_CONFIG;
 use quorate::metadata::shards::RESERVED_TABLE_PREFIX;
+use quorate::recovery::{OldController, RecoveryConflicts, RecoveryPlan, RecoverySource};
 use quorate::settings::ControllerSettings;
 use quorate::storage::{RepairNote, file_names};
+use quorate::types::__private::RecoveryMargins;
 use quorate::types::{Address, NodeId, WallTime};
-use quorate_kafka_node::recovery::RecoveryConflicts;
-use quorate_node::recovery::RecoveryPlan;
 
-use super::sources::SurvivingLog;
-use crate::output::{escape_invisible, escape_path};
+use crate::output::{self, escape_invisible, escape_path};
 use crate::remote::format_table;
 use crate::shell::{shell_path, shell_quote};
 
@@ -38,7 +38,7 @@ directories. Give the recovered controller an id and a directory of its own. Mov
 of each such node away, and start it with process.roles=broker.";
 
 /// A table of the sources, and what was left out of them.
-pub fn sources_text(sources: &[SurvivingLog], now: WallTime) -> String {
+pub fn sources_text(sources: &[RecoverySource], now: WallTime) -> String {
     let head = ["Source", "Of", "End", "Epoch", "Last record", "Brokers", "Topics", "Partitions"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     rows.extend(sources.iter().map(|source| {
@@ -65,14 +65,21 @@ pub fn sources_text(sources: &[SurvivingLog], now: WallTime) -> String {
 /// Which source is taken, why, and with which consequences.
 pub fn plan_text(
     plan: &RecoveryPlan,
-    sources: &[SurvivingLog],
+    source_count: usize,
     controller: &ControllerSettings,
 ) -> String {
-    let chosen = &sources[plan.chosen];
-    let margins = &plan.margins;
+    let chosen = plan.chosen();
+    let margins = RecoveryMargins::of(plan.point());
+    let reason = match source_count {
+        _ if plan.replaced().is_some() => {
+            "it has records that an earlier recovery lacks, which this one replaces"
+        }
+        1 => "it is the only source",
+        _ => "no source has a higher epoch, or more records in the same one",
+    };
     let mut paragraphs = vec![
-        format!("Taking {}: {}.", escape_path(&chosen.path), reason_text(plan, sources)),
-        missing_text(plan, sources),
+        format!("Taking {}: {reason}.", escape_path(&chosen.path)),
+        missing_text(plan),
         format!(
             "Controller {} at {} becomes the only voter of cluster {}.\n\
              The log continues at offset {} in epoch {}. So that no number is used twice, these jump:\n\
@@ -82,8 +89,8 @@ pub fn plan_text(
             controller.node,
             controller.endpoint(),
             escape_invisible(chosen.log.cluster_id()),
-            plan.point.start.offset,
-            plan.point.start.epoch,
+            plan.point().start.offset,
+            plan.point().start.epoch,
             margins.epochs,
             margins.offsets,
             margins.producer_ids
@@ -101,14 +108,14 @@ pub fn plan_text(
     if chosen.has_combined_nodes {
         paragraphs.push(COMBINED_NODES_WARNING.to_owned());
     }
-    if plan.point.is_from_backup {
+    if plan.point().is_from_backup {
         paragraphs.push(BACKUP_WARNING.to_owned());
     }
     paragraphs.join("\n\n") + "\n"
 }
 
-/// The records that the replacement of an earlier recovery costs, if any.
-pub fn conflicts_text(conflicts: &RecoveryConflicts) -> Option<String> {
+/// The records that the replacement of an earlier recovery costs.
+pub fn conflicts_text(conflicts: &RecoveryConflicts) -> String {
     let mut text = String::new();
     if !conflicts.topics.is_empty() {
         text += &format!(
@@ -133,23 +140,73 @@ pub fn conflicts_text(conflicts: &RecoveryConflicts) -> Option<String> {
             escape_invisible(&conflicts.partitions.join(", "))
         );
     }
-    Some(text).filter(|text| !text.is_empty())
+    text
+}
+
+pub fn program_level_text(plan: &RecoveryPlan) -> Option<String> {
+    Some(format!(
+        "The recovered cluster is at level {} of its program. If a higher level was finalized after the\n\
+         sources ended, pass it with --program-level.\n",
+        plan.program_level()?
+    ))
+}
+
+pub fn print_old_controllers(found: &[(Address, OldController)]) {
+    output::print_progress("Old controllers:");
+    for (address, controller) in found {
+        let finding = match controller {
+            OldController::Unreachable(reason) => format!("no answer ({reason})"),
+            OldController::OtherServer => "no controller of this cluster".to_owned(),
+            OldController::AssumedStopped => {
+                "accepts connections, but is assumed to be stopped".to_owned()
+            }
+            OldController::PossiblyRunning(error) => format!("POSSIBLY RUNNING ({error})"),
+            _ => "RUNNING".to_owned(),
+        };
+        output::print_progress(format_args!("  {address}: {finding}"));
+    }
+
+    if !found.iter().any(|(_, controller)| controller.may_run()) {
+        output::print_report(
+            "Make sure that they are stopped, and not only cut off from this machine. Their directories must \
+             never be started again.\n",
+        );
+    }
+}
+
+/// The old controllers that forbid the recovery.
+pub fn obstacles_text(found: &[(Address, OldController)]) -> String {
+    let running = found.iter().filter(|(_, controller)| controller.may_run());
+    let obstacles = running.map(|(address, controller)| match controller {
+        OldController::PossiblyRunning(_) => format!(
+            "{address} accepts connections, so a controller may still run there (if none does, add \
+             --assume-stopped {})",
+            shell_quote(&address.to_string())
+        ),
+        _ => format!("a controller of this cluster still runs at {address}"),
+    });
+    Vec::from_iter(obstacles).join("; ")
+}
+
+pub fn repair_text(plan: &RecoveryPlan, controller: &ControllerSettings) -> Option<String> {
+    let delay = plan.repair_delay()?.as_millis();
+    let address = shell_quote(&Address::from(controller.endpoint()).to_string());
+    Some(format!(
+        "The repair of replicas is switched off, because the recovered ISRs may be stale. When all brokers\n\
+         that still exist follow the recovered log, run this, with --command-config if the listener is secured:\n  \
+         quorate configs --cluster --set {REPLACE_AFTER_CONFIG}={delay} --bootstrap-controller {address}"
+    ))
 }
 
 /// What to do after the directories are written.
-pub fn next_steps_text(
-    config: Option<&Path>,
-    cluster_id: &str,
-    plan: &RecoveryPlan,
-    has_manager: bool,
-) -> String {
-    let brokers = if plan.point.is_from_backup {
+pub fn next_steps_text(config: Option<&Path>, plan: &RecoveryPlan, has_manager: bool) -> String {
+    let brokers = if plan.point().is_from_backup {
         "Check the replicas as described above, and start the brokers. None may still be running."
     } else {
         "Running brokers go on. If the controller logs that one has a newer log, recover again with its directory."
     };
 
-    let cluster_id = shell_quote(&escape_invisible(cluster_id));
+    let cluster_id = shell_quote(&escape_invisible(plan.cluster_id()));
     if has_manager {
         return format!(
             "\nRecovered. The cluster has a manager or workers, so all controllers must run in your program. If it has no\n\
@@ -197,7 +254,7 @@ pub fn owner_of_files_text(directory: &Path) -> String {
 }
 
 /// What the controller of a rehearsal has.
-pub fn rehearsal_text(source: &SurvivingLog, image: &MetadataImage) -> String {
+pub fn rehearsal_text(source: &RecoverySource, image: &MetadataImage) -> String {
     // The recovery itself writes to the controller's own tables.
     let entries =
         image.tables().iter().filter(|(key, _)| !key.table.starts_with(RESERVED_TABLE_PREFIX));
@@ -213,69 +270,41 @@ pub fn rehearsal_text(source: &SurvivingLog, image: &MetadataImage) -> String {
     )
 }
 
-fn reason_text(plan: &RecoveryPlan, sources: &[SurvivingLog]) -> &'static str {
-    if plan.replaced.is_some() {
-        "it has records that an earlier recovery lacks, which this one replaces"
-    } else if sources.len() == 1 {
-        "it is the only source"
-    } else {
-        "no source has a higher epoch, or more records in the same one"
-    }
-}
+fn missing_text(plan: &RecoveryPlan) -> String {
+    let coverage = plan.coverage();
+    let voters = format!("{} of the {} voters", coverage.voter_count, plan.chosen().voters.len());
 
-fn missing_text(plan: &RecoveryPlan, sources: &[SurvivingLog]) -> String {
-    let chosen = &sources[plan.chosen];
-    let is_source = |voter: &_| sources.iter().any(|source| source.belongs_to(*voter));
-    let present = chosen.voters.replica_keys().filter(is_source).count();
-    let is_intact = |voter: &_| {
-        sources.iter().any(|source| source.belongs_to(*voter) && !source.may_lack_tail())
-    };
-    let intact = chosen.voters.replica_keys().filter(is_intact).count();
-
-    // A majority has every acknowledged record, and two majorities overlap. Not so across a
-    // recovery.
-    let missed = missed_sources(plan, sources);
     let mut lines = Vec::new();
-    if intact >= chosen.voters.majority() && !plan.replaces_recovery() && missed.is_empty() {
+    if coverage.is_complete {
         lines.push(format!(
-            "No acknowledged change is missing, unless the directories are old or cut copies: the sources include {present} \
-             of the {} voters.",
-            chosen.voters.len()
+            "No acknowledged change is missing, unless the directories are old or cut copies: the sources include {voters}."
         ));
     } else {
         lines.push(format!(
-            "May be missing: changes that were acknowledged after offset {}. The sources include {present} of \
-             the {} voters.",
-            chosen.log.end().offset,
-            chosen.voters.len()
+            "May be missing: changes that were acknowledged after offset {}. The sources include {voters}.",
+            plan.chosen().log.end().offset
         ));
-        if intact < present {
-            let damaged = present - intact;
+        if let damaged @ 1.. = coverage.damaged_voter_count {
             lines.push(format!("In {damaged} of them, the end of the log is damaged or missing."));
         }
-
-        let is_absent = |id: &&NodeId| {
-            !sources.iter().any(|source| source.log.owner().is_some_and(|owner| owner.id == **id))
-        };
-        let absent: Vec<_> =
-            chosen.brokers.iter().filter(is_absent).map(NodeId::to_string).collect();
-        if !absent.is_empty() {
-            let ids = absent.join(", ");
+        if !coverage.absent_brokers.is_empty() {
+            let ids =
+                Vec::from_iter(coverage.absent_brokers.iter().map(NodeId::to_string)).join(", ");
             lines.push(format!("These brokers are no sources, and may have a newer log: {ids}."));
         }
     }
 
-    if let Some(index) = plan.replaced {
+    if let Some(replaced) = plan.replaced() {
         lines.push(format!(
             "Of the changes in {}, which has followed an earlier recovery, new topics and registrations are kept.\n\
              An ISR becomes the replicas that are in sync in both logs.\n\
              Its other changes are undone: ACLs, configurations, quotas, credentials, deletions of topics.\n\
              A manager's tables keep the entries of both logs. Where both have a key, the chosen log wins, unless the\n\
              entry belongs to a new topic.",
-            escape_path(&sources[index].path)
+            escape_path(&replaced.path)
         ));
     }
-    lines.extend(missed.iter().map(|source| {
+    lines.extend(coverage.missed_sources.iter().map(|source| {
         format!(
             "WARNING: {} has records that an earlier recovery has missed. This recovery lacks them too, so its\n\
              node is refused. Within a day of the earlier recovery, recover once more with the new directory and\n\
@@ -287,29 +316,7 @@ fn missing_text(plan: &RecoveryPlan, sources: &[SurvivingLog]) -> String {
     lines.join("\n")
 }
 
-/// The sources with records that an earlier recovery has missed, and that this one does not bring
-/// back.
-fn missed_sources<'a>(plan: &RecoveryPlan, sources: &'a [SurvivingLog]) -> Vec<&'a SurvivingLog> {
-    // Kafka's snapshots list no recoveries, so another source may know those of the chosen log.
-    let chosen_end = sources[plan.chosen].log.end();
-    let lists = sources.iter().map(|source| &source.summary.recoveries[..]);
-    let followed = lists
-        .filter(|points| points.iter().all(|point| !point.is_after(chosen_end)))
-        .max_by_key(|points| points.last().map(|point| point.start))
-        .unwrap_or_default();
-
-    let is_missed = |source: &&SurvivingLog| {
-        let end = source.log.end();
-        let mut replaced =
-            followed.iter().chain([&plan.point]).flat_map(|point| &point.replaced_logs);
-        let next = followed.iter().find(|point| point.is_after(end));
-        next.is_some_and(|point| point.lacks_records_of(end))
-            && !replaced.any(|log| log.contains(&end))
-    };
-    sources.iter().filter(is_missed).collect()
-}
-
-fn owner_text(source: &SurvivingLog) -> String {
+fn owner_text(source: &RecoverySource) -> String {
     match source.log.owner() {
         None => "backup".to_owned(),
         Some(owner) if source.voters.contains(owner) => format!("controller {}", owner.id),

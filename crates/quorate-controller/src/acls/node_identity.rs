@@ -72,7 +72,7 @@ pub fn check_node_identity(
     id: NodeId,
 ) -> Result<(), NodeDenial> {
     if let Some(registered) = image.broker(id) {
-        let is_worker = registered.worker.is_some();
+        let is_worker = registered.is_worker();
         let role = if is_worker { "worker" } else { "broker" };
         return check_role(authorizer, id, is_worker)
             .map_err(|reason| NodeDenial(format!("{id} is registered as a {role}, so {reason}")));

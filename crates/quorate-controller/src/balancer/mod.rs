@@ -1,7 +1,7 @@
 //! Runs a [`Balancer`](quorate_placement::balancer::Balancer) in the active controller.
 //!
-//! A periodic task runs the [repair] of replicas, and then takes these steps, for one plan at a
-//! time:
+//! The balancer makes metadata-only changes: it moves shards and leaderships. The
+//! [mover](crate::mover) moves replicas. A periodic task takes these steps, for one plan at a time:
 //!
 //! 1. Skip planning unless workers own shards, a marked broker leads, or leaders should return to
 //!    their preferred replicas. Also skip it if the last plan was empty and nothing has changed.
@@ -25,10 +25,7 @@
 //!   controller plans anew.
 
 mod plan;
-mod planner;
 mod recent_moves;
-mod repair;
-mod status;
 mod steady_loads;
 #[cfg(test)]
 mod tests;
@@ -41,28 +38,14 @@ use quorate_engine::EarlyReturn;
 use quorate_metadata::balancing::BalancerSettings;
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_placement::balancer::{Move, MoveLimits};
-use quorate_protocol::records::MetadataRecord;
-use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
+use quorate_types::{BrokerEpoch, MonoTime, NodeId};
 
 use self::plan::{CheckedPlan, Conditions, PlanInput};
-use self::planner::Planner;
 use self::recent_moves::RecentMoves;
-use self::repair::RepairState;
-pub use self::status::{
-    BalancerEvent, BalancerStatus, BlockedReplicas, DiskStatus, RebalanceStatus, RepairStatus,
-    WaitReason, WaitingPartitions,
-};
 use self::steady_loads::SteadyLoads;
+use crate::planner::{BUSY_INTERVAL, IDLE_INTERVAL, POLL_INTERVAL, Planner};
 use crate::quorum_controller::Proposal;
-use crate::{ManagerState, QuorumController};
-
-/// The longest time between two runs of the task, so that a changed setting takes effect soon.
-pub(crate) const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The time between two plans while shards move. Each plan replaces the moves that have ended.
-const BUSY_INTERVAL: Duration = Duration::from_millis(100);
-
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+use crate::{BalancerEvent, BalancerStatus, ManagerState, QuorumController};
 
 /// The capacity of the event queue. New events are dropped while the queue is full.
 const MAX_EVENTS: usize = 16;
@@ -82,10 +65,8 @@ pub struct BalancerState {
     in_sync_since: BTreeMap<(NodeId, BrokerEpoch), MonoTime>,
     loads: SteadyLoads,
     recent_moves: RecentMoves,
-    repair: RepairState,
-    /// When the task next does the work that passes all brokers, and need not be done often.
-    next_refresh: MonoTime,
-    status: BalancerStatus,
+    /// The mover's task writes the parts about replicas and disks.
+    pub(crate) status: BalancerStatus,
 }
 
 /// The progress of starting the moves of a plan.
@@ -110,17 +91,23 @@ impl BalancerState {
         &self.status
     }
 
-    pub(crate) fn on_record_appended(
+    /// Counts and reports the moves that were started, and counts those that were dropped.
+    pub(crate) fn report_moves(
         &mut self,
         image: &MetadataImage,
-        record: &MetadataRecord,
-        offset: Offset,
-        now: MonoTime,
+        started: &[Move],
+        dropped_count: usize,
     ) {
-        self.repair.on_record_appended(image, record, offset, now);
+        self.status.dropped_move_count += dropped_count as u64;
+        for started in started {
+            *self.status.started_moves.entry(started.reason.name()).or_default() += 1;
+        }
+        if let Some(event) = BalancerEvent::for_moves(image, started) {
+            self.push_event(event);
+        }
     }
 
-    fn push_event(&mut self, event: BalancerEvent) {
+    pub(crate) fn push_event(&mut self, event: BalancerEvent) {
         if self.events.len() < MAX_EVENTS {
             self.events.push_back(event);
         }
@@ -183,7 +170,7 @@ impl BalancerState {
         let in_sync = image.brokers().filter(|broker| {
             let counts = image.topics().broker_counts(broker.id);
             let has_caught_up = counts.isr_members * 100 >= counts.replicas * IN_SYNC_PERCENT;
-            broker.is_active() && (has_caught_up || broker.worker.is_some())
+            broker.is_active() && (has_caught_up || broker.is_worker())
         });
         let keys = in_sync.map(|broker| (broker.id, broker.epoch));
         let since = |key| self.in_sync_since.get(&key).copied().unwrap_or(now);
@@ -199,10 +186,9 @@ impl BalancerState {
         now: MonoTime,
     ) -> Option<PlanInput> {
         let leads = |id| image.topics().broker_counts(id).leaders > 0;
-        let workers =
-            || image.brokers().filter(|broker| broker.worker.is_some()).map(|broker| broker.id);
+        let workers = || image.workers().map(|broker| broker.id);
         let moves_leaders = (settings.returns_leaders && image.topics().not_preferred_count() > 0)
-            || image.marked_brokers().any(|(id, _)| image.worker(id).is_none() && leads(id));
+            || image.marked_brokers().any(|(id, _)| !image.is_worker(id) && leads(id));
         if settings.is_paused || !(moves_leaders || workers().any(leads)) {
             return None;
         }
@@ -244,16 +230,6 @@ pub(crate) fn run_task(
     let now = proposal.now();
 
     let mut progress = proposal.progress::<StartedMoves>().cloned();
-    if progress.is_none() {
-        refresh_if_due(proposal, &settings)?;
-        repair::run_task(controller, proposal, &settings)?;
-
-        // A failed plan of the balancer drops the records of its run, so it gets the next run.
-        if !proposal.records().is_empty() {
-            return Ok(POLL_INTERVAL);
-        }
-    }
-
     let state = &mut proposal.soft_state_mut().balancer;
     if progress.is_none()
         && let Some(result) = state.planner.poll_plan(now)
@@ -278,34 +254,7 @@ pub(crate) fn run_task(
     if state.planner.is_running() {
         return Ok(POLL_INTERVAL);
     }
-    Ok(state.planner.next_plan.since(now).clamp(POLL_INTERVAL, state.repair.task_delay()))
-}
-
-/// Describes the disks in the status, and removes obsolete deaths. Both also happen while the
-/// repair is off.
-fn refresh_if_due(
-    proposal: &mut Proposal<'_>,
-    settings: &BalancerSettings,
-) -> Result<(), EarlyReturn> {
-    let now = proposal.now();
-    if now < proposal.soft_state().balancer.next_refresh {
-        return Ok(());
-    }
-    let image = proposal.state().clone();
-    let soft = proposal.soft_state_mut();
-    soft.balancer.next_refresh = now + IDLE_INTERVAL;
-
-    let reported = &soft.managers.disks;
-    let status = &mut soft.balancer.status;
-    let brokers = || image.brokers().filter(|broker| broker.worker.is_none());
-    let silent =
-        brokers().filter(|broker| broker.is_active() && reported.is_silent(broker.id, now));
-    status.silent_brokers = silent.map(|broker| broker.id).collect();
-    status.hung_brokers =
-        brokers().map(|broker| broker.id).filter(|id| reported.is_hung(*id, now)).collect();
-    status.disks =
-        reported.iter(now).map(|(id, disk)| (id, DiskStatus::new(disk, settings))).collect();
-    repair::remove_obsolete_deaths(proposal)
+    Ok(state.planner.next_plan.since(now).clamp(POLL_INTERVAL, IDLE_INTERVAL))
 }
 
 /// The time until the next plan, which is shorter than the configured interval while shards move.
@@ -334,7 +283,7 @@ fn balance_if_due(
     }
 
     let reported = &soft.managers.loads;
-    let workers = image.brokers().filter(|broker| broker.worker.is_some()).map(|broker| broker.id);
+    let workers = image.workers().map(|broker| broker.id);
     let mut owners = workers.filter(|id| image.topics().broker_counts(*id).leaders > 0);
     state.loads.update(reported, owners.any(|id| !reported.has_all_of(id)), now);
 
@@ -394,7 +343,7 @@ fn start_moves(
         progress.started.push(at);
 
         let id = PartitionId::new(planned.topic, planned.partition);
-        let is_shard = proposal.state().worker(planned.to).is_some();
+        let is_shard = proposal.state().is_worker(planned.to);
         let soft = proposal.soft_state_mut();
         if is_shard {
             soft.balancer.recent_moves.add(id, planned.to);
@@ -404,23 +353,9 @@ fn start_moves(
     }
 
     let started: Vec<_> = progress.started.iter().map(|at| plan.moves[*at]).collect();
-    record_moves(proposal, &started, plan.moves.len());
-
+    let image = proposal.state().clone();
     let state = &mut proposal.soft_state_mut().balancer;
+    state.report_moves(&image, &started, plan.moves.len() - started.len());
     state.status.moves_in_flight = state.recent_moves.in_flight_count();
     Ok(())
-}
-
-/// Counts and reports the moves that were started, out of `planned_count`.
-fn record_moves(proposal: &mut Proposal<'_>, started: &[Move], planned_count: usize) {
-    let event = BalancerEvent::for_moves(proposal.state(), started);
-
-    let state = &mut proposal.soft_state_mut().balancer;
-    state.status.dropped_move_count += (planned_count - started.len()) as u64;
-    for started in started {
-        *state.status.started_moves.entry(started.reason.name()).or_default() += 1;
-    }
-    if let Some(event) = event {
-        state.push_event(event);
-    }
 }

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use quorate_metadata::balancing::{BalancerSettings, BrokerMark};
 use quorate_metadata::shards::ShardPhase;
-use quorate_metadata::{
-    BrokerRegistration, Delta, ImageSection, MetadataImage, PartitionId, Topic,
-};
+use quorate_metadata::{BrokerRegistration, MetadataImage, PartitionId, Topic};
 use quorate_placement::TopicDescriber;
 use quorate_placement::balancer::{
     BrokerAvailability, BrokerView, ClusterView, InvalidMove, Move, MoveChecker, MoveLimits,
@@ -15,16 +13,12 @@ use quorate_placement::balancer::{
 };
 use quorate_types::NodeId;
 
-use super::planner::Plan;
 use crate::partitions::placement_rules::describe_broker;
+use crate::planner::{Plan, PlanContext, has_same_layout, shorten};
 use crate::shards::ReportedLoads;
-use crate::shards::successors::describe_topic;
-use crate::{Plugins, QuorumController};
 
-/// Limits on the number and length of a balancer's explanations, which appear in logs and
-/// responses.
+/// Limits a balancer's explanations, which appear in logs and responses.
 const MAX_OBSTACLES: usize = 8;
-const MAX_TEXT_CHARS: usize = 500;
 
 /// Everything that a plan depends on.
 #[derive(Debug)]
@@ -64,13 +58,6 @@ pub(super) struct CheckedPlan {
     pub obstacles: Vec<String>,
 }
 
-/// What a job needs of its controller.
-pub(super) struct PlanContext {
-    pub plugins: Plugins,
-    node: NodeId,
-    static_configs: BTreeMap<String, String>,
-}
-
 impl Plan for CheckedPlan {
     type Input = PlanInput;
 
@@ -78,7 +65,7 @@ impl Plan for CheckedPlan {
     const IS_ABANDONED_IF_LATE: bool = true;
 
     fn compute(context: &PlanContext, input: &PlanInput) -> CheckedPlan {
-        context.compute_moves(input)
+        input.compute_moves(context)
     }
 
     fn is_empty(&self) -> bool {
@@ -86,38 +73,21 @@ impl Plan for CheckedPlan {
     }
 }
 
-impl PlanContext {
-    pub(super) fn new(controller: &QuorumController) -> PlanContext {
-        let config = controller.config();
-        PlanContext {
-            plugins: config.plugins.clone(),
-            node: controller.node_id,
-            static_configs: config.static_configs.clone(),
-        }
-    }
-
-    pub(super) fn describe_topic<'a>(
-        &'a self,
-        image: &'a MetadataImage,
-        name: &'a str,
-    ) -> impl TopicDescriber {
-        describe_topic(image, name, &self.plugins, self.node, &self.static_configs)
-    }
-
+impl PlanInput {
     /// Asks the balancer for its moves, and checks them.
-    fn compute_moves(&self, input: &PlanInput) -> CheckedPlan {
-        let PlanInput { image, settings, conditions, .. } = input;
+    fn compute_moves(&self, context: &PlanContext) -> CheckedPlan {
+        let PlanInput { image, settings, conditions, .. } = self;
 
         let topics = image.topics().iter().filter(|topic| match topic.is_single_owner() {
             true => !image.is_being_deleted(topic.id()),
             false => conditions.has_partitions,
         });
         let topics: Vec<_> =
-            topics.map(|topic| (topic, self.describe_topic(image, topic.name()))).collect();
+            topics.map(|topic| (topic, context.describe_topic(image, topic.name()))).collect();
 
-        let brokers: Vec<_> = image.brokers().map(|broker| input.broker_view(broker)).collect();
+        let brokers: Vec<_> = image.brokers().map(|broker| self.broker_view(broker)).collect();
         let mut topics: Vec<_> =
-            topics.iter().map(|(topic, describer)| input.topic_view(*topic, describer)).collect();
+            topics.iter().map(|(topic, describer)| self.topic_view(*topic, describer)).collect();
 
         let draining =
             brokers.iter().filter(|view| view.state.is_leaving()).map(|view| view.broker.id);
@@ -126,13 +96,13 @@ impl PlanContext {
             shard.is_movable &= !draining.contains(&shard.owner);
         }
 
-        let mut view = ClusterView::new(brokers, topics, &*self.plugins.placer);
+        let mut view = ClusterView::new(brokers, topics, &*context.plugins.placer);
         view.is_balancing = conditions.is_balancing;
         view.is_awaiting_loads = conditions.is_awaiting_loads;
         view.fill_delay = settings.fill_delay;
         view.leader_return_delay = settings.returns_leaders.then_some(settings.leader_return_delay);
 
-        let plan = self.plugins.balancer.next_moves(&view, &conditions.limits);
+        let plan = context.plugins.balancer.next_moves(&view, &conditions.limits);
         let mut checked = CheckedPlan {
             moves: Vec::new(),
             refused_count: 0,
@@ -163,9 +133,7 @@ impl PlanContext {
         }
         checked
     }
-}
 
-impl PlanInput {
     /// Whether a balancer would decide the same as for an earlier input.
     pub(super) fn is_like(&self, earlier: &PlanInput) -> bool {
         self.conditions == earlier.conditions
@@ -188,13 +156,7 @@ impl PlanInput {
 
         let in_sync_for = self.in_sync_for.get(&id).copied().unwrap_or_default();
         let max_shards = registered.worker.as_ref().and_then(|worker| worker.max_shards);
-        BrokerView {
-            broker,
-            is_worker: registered.worker.is_some(),
-            state,
-            in_sync_for,
-            max_shards,
-        }
+        BrokerView { broker, is_worker: registered.is_worker(), state, in_sync_for, max_shards }
     }
 
     fn topic_view<'a>(&self, topic: Topic<'_>, describer: &'a dyn TopicDescriber) -> TopicView<'a> {
@@ -227,16 +189,4 @@ impl PlanInput {
         let load = self.loads.get(id);
         ShardView { index: id.index, owner, target: phase.target(), load, is_movable }
     }
-}
-
-/// Whether two images have the same brokers, partitions and configurations.
-pub(super) fn has_same_layout(earlier: &MetadataImage, later: &MetadataImage) -> bool {
-    let delta = Delta::new(earlier.clone(), later.clone());
-    let sections = [ImageSection::Cluster, ImageSection::Topics, ImageSection::Configs];
-    !sections.into_iter().any(|section| delta.has_changed(section))
-}
-
-/// A user's text, on one line of a limited length.
-pub(super) fn shorten(text: &str) -> String {
-    text.chars().take(MAX_TEXT_CHARS).map(|ch| if ch.is_control() { ' ' } else { ch }).collect()
 }

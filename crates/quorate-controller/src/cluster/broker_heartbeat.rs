@@ -90,7 +90,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         let id = NodeId(request.broker_id);
         let tags = request.unknown_tags.as_slice();
         let has_reports = tags.iter().any(|field| field.tag == ShardReports::TAG);
-        if has_reports || proposal.image().worker(id).is_some() {
+        if has_reports || proposal.image().is_worker(id) {
             proposal.require_confirmation();
         }
 
@@ -112,7 +112,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             return Ok(reject_heartbeat(proposal, id, error));
         }
 
-        if broker.worker.is_some() {
+        if broker.is_worker() {
             let worker = broker.clone();
             return self.handle_worker_heartbeat(proposal, &worker, request, received_at);
         }

@@ -227,7 +227,7 @@ fn reject_registration<C: ControllerContext>(
 /// `in_controlled_shutdown` is not required: a broker that leads nothing stops without that flag.
 fn has_stopped_cleanly(existing: &BrokerRegistration, request: &BrokerRegistrationRequest) -> bool {
     existing.fenced
-        && existing.worker.is_none()
+        && existing.holds_replicas()
         && existing.epoch.0 == request.previous_broker_epoch
 }
 
@@ -243,7 +243,7 @@ fn check_worker(
     }
 
     let id = NodeId(request.broker_id);
-    let has_replicas = image.worker(id).is_none() && image.topics().broker_counts(id).replicas > 0;
+    let has_replicas = !image.is_worker(id) && image.topics().broker_counts(id).replicas > 0;
     if has_replicas || !request.log_dirs.is_empty() {
         let message = format!("broker {id} has replicas or directories, so it cannot be a worker");
         return Err(ApiError::new(ErrorCode::InvalidRegistration, message));

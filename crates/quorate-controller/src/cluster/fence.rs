@@ -66,7 +66,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         let mut expired: Vec<_> = proposal.managers().sessions.expired_brokers(now).collect();
         expired.retain(|(id, epoch)| check_broker_epoch(proposal.image(), *id, *epoch).is_ok());
 
-        if expired.iter().any(|(id, _)| proposal.image().worker(*id).is_some()) {
+        if expired.iter().any(|(id, _)| proposal.image().is_worker(*id)) {
             find_overdue_workers(proposal);
         }
 
@@ -78,7 +78,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
 
         // Finding new owners for the shards of a worker can take many steps, for which the
         // partitions of a broker must not wait.
-        expired.sort_by_key(|(id, _)| proposal.image().worker(*id).is_some());
+        expired.sort_by_key(|(id, _)| proposal.image().is_worker(*id));
 
         // The list is rebuilt in each step, so the saved progress may belong to another broker.
         let earlier = proposal.progress::<FencingProgress>();
@@ -136,7 +136,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         }
 
         // The heartbeat of a worker that returns must be able to cancel the removal.
-        let is_worker = proposal.image().worker(id).is_some();
+        let is_worker = proposal.image().is_worker(id);
         let reason =
             if is_worker { IsrRemovalReason::Clean } else { IsrRemovalReason::Unregistered };
         let from = proposal.progress().copied().unwrap_or_default();

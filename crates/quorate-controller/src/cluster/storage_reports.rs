@@ -48,7 +48,7 @@ pub(super) fn must_fence_hung_broker<C: ControllerContext>(
     }
 
     let is_down = |other: NodeId| match image.broker(other) {
-        Some(broker) if broker.worker.is_some() => false,
+        Some(broker) if broker.is_worker() => false,
         Some(broker) => broker.fenced || managers.isr_removals.is_leaving_isrs(other),
         None => true,
     };

@@ -6,9 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_config::{
-    ConfigKey, MIN_INSYNC_REPLICAS, Scope, UNCLEAN_LEADER_ELECTION, config_key, java,
-};
+use quorate_config::{ConfigKey, MIN_INSYNC_REPLICAS, Scope, config_key, java};
 use quorate_metadata::{ConfigKind, ConfigResource, Configs, MetadataImage};
 use quorate_types::NodeId;
 
@@ -119,25 +117,6 @@ impl<'a> TopicConfigResolver<'a> {
             }?;
             Some(ConfigLayer { value: Some(synonym.unit.convert_to_topic_unit(value)), source })
         })
-    }
-
-    /// The effective `min.insync.replicas`.
-    pub(crate) fn min_insync_replicas(&self, topic: &str) -> usize {
-        let value = self.effective_value(topic, MIN_INSYNC_REPLICAS);
-        value.and_then(|value| java::parse_int(&value)?.try_into().ok()).unwrap_or(1)
-    }
-
-    /// Whether a replica outside the ISR may become leader.
-    pub(crate) fn is_unclean_election_enabled(&self, topic: &str) -> bool {
-        let value = self.effective_value(topic, UNCLEAN_LEADER_ELECTION);
-
-        // Kafka accepts blanks beside `true`, but its controller then reads the value as false.
-        value.is_some_and(|value| value.eq_ignore_ascii_case("true"))
-    }
-
-    fn effective_value(&self, topic: &str, name: &str) -> Option<String> {
-        let own = self.configs.topic_config(topic, name);
-        self.effective_config_with_own_value(config_key(Scope::Topic, name)?, own).value
     }
 }
 

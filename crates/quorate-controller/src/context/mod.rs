@@ -5,8 +5,8 @@ pub(crate) mod tests;
 
 use std::time::Duration;
 
-use quorate_config::{MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION, java};
 use quorate_engine::{CommandHandler, EarlyReturn, Proposal};
+use quorate_metadata::__private::Durability;
 use quorate_metadata::{BrokerRegistration, MetadataImage};
 use quorate_placement::{LabelPlacer, ReplicaPlacer};
 use quorate_protocol::messages::ApiKey;
@@ -103,19 +103,15 @@ pub(crate) struct TopicRules {
 }
 
 impl TopicRules {
-    /// Reads the rules from the topic's configuration, falling back to the cluster's configuration.
-    /// The defaults are a minimum of 1 and no unclean elections. Invalid values are skipped.
+    /// The rules that the metadata sets for a topic, whichever node asks.
     pub fn from_image(image: &MetadataImage, topic: &str) -> TopicRules {
-        let configs = image.configs();
-        let values =
-            |key| configs.topic_config(topic, key).into_iter().chain(configs.cluster_config(key));
+        TopicRules::new(Durability::new(image), topic)
+    }
 
-        let min_isr = values(MIN_INSYNC_REPLICAS)
-            .find_map(|value| usize::try_from(java::parse_int(value)?).ok());
-        let is_unclean = values(UNCLEAN_LEADER_ELECTION).find_map(java::parse_boolean);
+    pub fn new(settings: Durability<'_>, topic: &str) -> TopicRules {
         TopicRules {
-            min_isr: min_isr.unwrap_or(1),
-            allows_unclean_election: is_unclean.unwrap_or(false),
+            min_isr: settings.min_isr(Some(topic)).unwrap_or(1),
+            allows_unclean_election: settings.allows_unclean_election(topic),
         }
     }
 }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_config::{MIN_INSYNC_REPLICAS, java};
+use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_engine::EarlyReturn;
+use quorate_metadata::__private::{Durability, parse_min_isr};
 use quorate_metadata::{ConfigKind, ConfigResource, Features, MetadataImage, MetadataVersion};
 use quorate_protocol::messages::update_features::{
     FeatureUpdateKey, UpdatableFeatureResult, UpdateFeaturesRequest, UpdateFeaturesResponse,
@@ -245,9 +246,8 @@ fn check_min_isr_is_chosen(
     image: &MetadataImage,
 ) -> Result<(), String> {
     let configs = image.configs();
-    let of_controller = controller.config().static_configs.get(MIN_INSYNC_REPLICAS);
-    let chosen = configs.cluster_config(MIN_INSYNC_REPLICAS).or(of_controller.map(String::as_str));
-    let Some(chosen) = chosen else {
+    let settings = Durability::new(image).with_static_configs(&controller.config().static_configs);
+    let Some(chosen) = settings.min_isr(None) else {
         return Err(format!(
             "ELR replaces the {MIN_INSYNC_REPLICAS} of all brokers by one value. Choose it first, \
              for example with `quorate configs --cluster --set {MIN_INSYNC_REPLICAS}=2`."
@@ -255,8 +255,8 @@ fn check_min_isr_is_chosen(
     };
 
     for broker in configs.resources_of(ConfigKind::BROKER) {
-        if let Some(own) = configs.get(broker, MIN_INSYNC_REPLICAS)
-            && java::parse_int(own) > java::parse_int(chosen)
+        if let Some(own) = configs.get(broker, MIN_INSYNC_REPLICAS).and_then(parse_min_isr)
+            && own > chosen
         {
             return Err(format!(
                 "ELR would lower the {MIN_INSYNC_REPLICAS} of broker {} from {own} to {chosen}. \

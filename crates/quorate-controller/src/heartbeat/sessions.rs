@@ -499,8 +499,8 @@ impl BrokerHeartbeatManager {
         // other. Nor are workers: they fetch no partitions, and any of them could otherwise hold up
         // the restarts of all brokers. A hung broker would do the same.
         image
-            .brokers()
-            .filter(|broker| !broker.fenced && broker.worker.is_none() && !is_hung(broker.id))
+            .data_brokers()
+            .filter(|broker| !broker.fenced && !is_hung(broker.id))
             .filter_map(|broker| self.brokers.get(&broker.id))
             .filter(|other| other.controlled_shutdown_offset.is_none())
             .all(|other| other.applied_offset >= Some(offset))

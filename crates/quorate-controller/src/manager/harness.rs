@@ -185,8 +185,7 @@ impl<M: Manager> ManagerHarness<M> {
 
         loop {
             let end = self.log_end();
-            let workers =
-                self.image().brokers().filter(|broker| broker.worker.is_some() && !broker.fenced);
+            let workers = self.image().workers().filter(|broker| !broker.fenced);
             for id in workers.map(|worker| worker.id).collect::<Vec<_>>() {
                 let reports = due_reports(self.image(), id);
                 self.send_heartbeat(id, false, reports);
@@ -205,7 +204,7 @@ impl<M: Manager> ManagerHarness<M> {
         let image = self.image().clone();
         for (id, partition) in image.topics().reassigning() {
             let leader = partition.leader.and_then(|leader| image.broker(leader));
-            let Some(leader) = leader.filter(|leader| leader.worker.is_none()) else {
+            let Some(leader) = leader.filter(|leader| leader.holds_replicas()) else {
                 continue;
             };
 
@@ -254,10 +253,7 @@ impl<M: Manager> ManagerHarness<M> {
         while self.node.now() < end {
             if self.node.now() >= next_reports {
                 next_reports = self.node.now() + REPORT_INTERVAL;
-                let running = self
-                    .image()
-                    .brokers()
-                    .filter(|broker| broker.worker.is_none() && broker.is_active());
+                let running = self.image().data_brokers().filter(|broker| broker.is_active());
                 for id in Vec::from_iter(running.map(|broker| broker.id)) {
                     self.send_heartbeat(id, false, Vec::new());
                 }
@@ -421,7 +417,7 @@ impl<M: Manager> ManagerHarness<M> {
             want_fence,
             ..Default::default()
         };
-        if broker.worker.is_some() {
+        if broker.is_worker() {
             ShardReports { reports, ..Default::default() }.add_to(&mut heartbeat.unknown_tags);
             self.due_loads(id).add_to(&mut heartbeat.unknown_tags);
         } else {

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_engine::{CommandHandler, EarlyReturn, ReplicatedState, TransactionMarker};
+use quorate_metadata::__private::{Durability, parse_min_isr};
 use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_metadata::{
     AclOperation, Features, InvalidRecord, MetadataImage, MetadataStateMachine,
@@ -221,11 +222,9 @@ impl QuorumController {
     /// The first controller stores its own minimum ISR as the cluster's default, which then
     /// overrides all files. An operator who raises the value in the files would not notice that.
     fn warn_if_min_isr_is_overridden(&self, image: &MetadataImage) {
-        let parse = |value: &str| value.trim().parse::<i32>().ok();
-        if let Some(own) =
-            self.config.static_configs.get(MIN_INSYNC_REPLICAS).and_then(|own| parse(own))
-            && let Some(stored) =
-                image.configs().cluster_config(MIN_INSYNC_REPLICAS).and_then(parse)
+        let own = self.config.static_configs.get(MIN_INSYNC_REPLICAS);
+        if let Some(own) = own.and_then(|own| parse_min_isr(own))
+            && let Some(stored) = Durability::new(image).min_isr(None)
             && stored < own
         {
             self.min_isr_warning.call_once(|| {
@@ -304,11 +303,8 @@ impl ControllerContext for QuorumController {
     /// The settings of this node count too. With ELR on, the cluster always has a minimum ISR and
     /// nodes cannot override it, so the result equals the minimum that brokers use.
     fn topic_rules(&self, image: &MetadataImage, topic: &str) -> TopicRules {
-        let configs = self.topic_config_resolver(image);
-        TopicRules {
-            min_isr: configs.min_insync_replicas(topic),
-            allows_unclean_election: configs.is_unclean_election_enabled(topic),
-        }
+        let settings = Durability::new(image).of_node(self.node_id);
+        TopicRules::new(settings.with_static_configs(&self.config.static_configs), topic)
     }
 
     fn unclean_recovery_timeout(&self) -> Duration {
@@ -404,7 +400,7 @@ impl CommandHandler for QuorumController {
         if let Request::BrokerHeartbeat(heartbeat) = &command.request
             && let Some(broker) = proposal.state().broker(NodeId(heartbeat.broker_id))
             && broker.epoch.0 == heartbeat.broker_epoch
-            && broker.worker.is_none()
+            && broker.holds_replicas()
         {
             let id = broker.id;
             let is_trusted = !broker.endpoints.is_empty()
@@ -481,7 +477,7 @@ impl CommandHandler for QuorumController {
         now: MonoTime,
     ) {
         soft.managers.on_record_appended(record, now);
-        soft.balancer.on_record_appended(state, &record.data, offset, now);
+        soft.mover.on_record_appended(state, &record.data, offset, now);
 
         let token_secrets = &mut soft.token_secrets;
         match &record.data {
@@ -534,7 +530,9 @@ impl CommandHandler for QuorumController {
                 let interval = self.config.plugins.manager.as_ref()?.tick_interval;
                 Some(soft.user_state.on_tick_failed().max(interval))
             }
-            ControllerTask::Balance => Some(crate::balancer::IDLE_INTERVAL),
+            ControllerTask::Balance | ControllerTask::MoveReplicas => {
+                Some(crate::planner::IDLE_INTERVAL)
+            }
             _ => None,
         }
     }

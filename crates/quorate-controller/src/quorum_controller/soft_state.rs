@@ -8,6 +8,7 @@ use crate::client_quotas::ControllerMutationQuotaManager;
 use crate::delegation_tokens::TokenIdsBySecret;
 use crate::manager::applied_calls::AppliedCalls;
 use crate::manager::leader_state::UserLeaderState;
+use crate::mover::MoverState;
 use crate::replication::log_reads::LogReads;
 use crate::{ControllerConfig, ManagerState};
 
@@ -23,6 +24,7 @@ pub struct ControllerSoftState {
     pub(crate) token_secrets: TokenIdsBySecret,
     /// The balancer.
     pub balancer: BalancerState,
+    pub(crate) mover: MoverState,
     pub(crate) user_state: UserLeaderState,
     pub(crate) applied_calls: AppliedCalls,
     pub(crate) log_reads: LogReads,
@@ -43,6 +45,7 @@ impl ControllerSoftState {
                 config.delegation_tokens.as_ref().map(|tokens| &tokens.secret_key),
             ),
             balancer: BalancerState::default(),
+            mover: MoverState::default(),
             user_state: UserLeaderState::new(now),
             applied_calls: AppliedCalls::from_image(image, now),
             log_reads: LogReads::default(),

@@ -7,9 +7,12 @@ use quorate_protocol::records::NoOpRecord;
 
 use super::Proposal;
 use crate::manager::applied_calls;
+use crate::planner::IDLE_INTERVAL;
 use crate::records::version_0_record;
 use crate::replication::log_reads;
-use crate::{ControllerConfig, QuorumController, balancer, delegation_tokens, features, manager};
+use crate::{
+    ControllerConfig, QuorumController, balancer, delegation_tokens, features, manager, mover,
+};
 
 /// The delay before the next run of a sweep that has stopped at its limit.
 const TASK_CONTINUE_DELAY: Duration = Duration::from_millis(10);
@@ -33,7 +36,7 @@ pub enum ControllerTask {
     WriteNoOp,
     /// Gives unowned shards to workers, and completes the deletion of their topics.
     MaintainShards,
-    /// Begins a plan of the balancer or of the repair of replicas, or starts its moves.
+    /// Begins a plan of the balancer, or starts its moves of shards and leaders.
     Balance,
     /// Finalizes the feature for tables as soon as all nodes support it.
     EnableTables,
@@ -41,6 +44,8 @@ pub enum ControllerTask {
     ExpireManagerCalls,
     /// Reads the logs of stock brokers for the elections that compare them. Only a full node can.
     ReadLogs,
+    /// Begins a plan of the repair and the rebalancing of replicas, or starts its moves.
+    MoveReplicas,
 }
 
 /// The tasks of the cluster and replication managers, each with the delay of its first run.
@@ -60,7 +65,8 @@ pub(crate) fn managers_first_runs(config: &ControllerConfig) -> Vec<(ControllerT
 /// All periodic tasks, each with the delay of its first run.
 pub(super) fn first_runs(config: &ControllerConfig) -> Vec<(ControllerTask, Duration)> {
     let mut tasks = managers_first_runs(config);
-    tasks.push((ControllerTask::Balance, balancer::IDLE_INTERVAL));
+    tasks.push((ControllerTask::Balance, IDLE_INTERVAL));
+    tasks.push((ControllerTask::MoveReplicas, IDLE_INTERVAL));
 
     if let Some(manager) = &config.plugins.manager {
         tasks.push((ControllerTask::ManagerTick, manager.tick_interval));
@@ -139,5 +145,7 @@ pub(super) fn run(
         ControllerTask::EnableTables => features::enable_tables(controller, proposal),
 
         ControllerTask::Balance => balancer::run_task(controller, proposal).map(Some),
+
+        ControllerTask::MoveReplicas => mover::run_task(controller, proposal).map(Some),
     }
 }

@@ -81,7 +81,7 @@ pub(super) fn check_replica_assignment(
             ));
         };
 
-        if broker.worker.is_some() {
+        if broker.is_worker() {
             return reject(format!(
                 "The manual partition assignment includes broker {node}, but that is a worker, which owns \
                  only shards."
@@ -175,7 +175,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         let placed = placed.map_err(|error| {
             let mut why = error.to_string();
-            if C::image(state).brokers().any(|broker| broker.worker.is_some()) {
+            if C::image(state).workers().next().is_some() {
                 why += &format!(
                     " Workers get only topics that are created with {SINGLE_OWNER_CONFIG}=true."
                 );
@@ -245,7 +245,7 @@ impl OfferedBrokers {
         is_full: impl Fn(NodeId) -> bool,
     ) -> OfferedBrokers {
         let mut offered = OfferedBrokers::default();
-        for broker in image.brokers().filter(|broker| broker.worker.is_none()) {
+        for broker in image.data_brokers() {
             // A fenced broker can get replicas, so that topics can be created while it restarts.
             if broker.in_controlled_shutdown && !broker.fenced {
                 continue;

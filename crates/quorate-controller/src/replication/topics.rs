@@ -244,7 +244,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         // A single voter is a laptop or a test. Elsewhere the missing brokers are probably still
         // starting, and the topic would keep too few replicas for ever.
-        let brokers = image.brokers().filter(|broker| broker.worker.is_none());
+        let brokers = image.data_brokers();
         let count = brokers.take(SAFE_REPLICATION_FACTOR).count();
         let is_only_voter = proposal.other_voters().is_some_and(|others| others.is_empty());
         if count < SAFE_REPLICATION_FACTOR && !is_only_voter {

@@ -222,7 +222,7 @@ impl OwnerCandidates {
         }
 
         let mut candidates = OwnerCandidates::default();
-        for registered in image.brokers().filter(|broker| broker.worker.is_some()) {
+        for registered in image.workers() {
             let (worker, mark) = describe_broker(image, registered.id);
             let rank = match mark {
                 _ if registered.fenced => Err(Exclusion::Fenced),

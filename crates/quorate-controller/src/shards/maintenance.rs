@@ -86,7 +86,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             return Err(proposal.pause(Stage::Assigning(next)));
         }
 
-        let has_workers = proposal.image().brokers().any(|broker| broker.worker.is_some());
+        let has_workers = proposal.image().workers().next().is_some();
         Ok(match (proposal.managers().shards.backlog.is_urgent, has_workers) {
             (true, _) => BUSY_INTERVAL,
             (false, true) => INTERVAL,
@@ -164,7 +164,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
 pub(crate) fn find_overdue_workers<C: ControllerContext>(proposal: &mut Proposal<'_, C>) {
     let sessions = &proposal.managers().sessions;
     let now = proposal.now();
-    let workers = proposal.image().brokers().filter(|broker| broker.worker.is_some());
+    let workers = proposal.image().workers();
     let overdue =
         workers.map(|worker| worker.id).filter(|id| sessions.is_overdue(*id, now)).collect();
     proposal.managers_mut().shards.overdue_workers = overdue;
@@ -196,7 +196,7 @@ fn forget_outdated_state<C: ControllerContext>(proposal: &mut Proposal<'_, C>) {
     let state = &mut proposal.managers_mut().shards;
     state.shards.retain(|_, shard| !shard.is_outdated(now));
     state.session_losses.retain(|_, losses| !losses.is_outdated(now));
-    state.workers.retain(|worker, _| image.worker(*worker).is_some());
+    state.workers.retain(|worker, _| image.is_worker(*worker));
 
     // Each of these entries costs a lookup, so a large set takes several runs.
     let from = state.next_revoked_crash.map_or(Bound::Unbounded, Bound::Included);

@@ -137,7 +137,7 @@ impl ShardLeaderState {
         let mut workers = BTreeMap::new();
         let mut session_losses = BTreeMap::new();
         let mut budget = MAX_SHARDS_READ_AT_ACTIVATION;
-        for worker in image.brokers().filter(|broker| broker.worker.is_some()) {
+        for worker in image.workers() {
             workers.insert(worker.id, WorkerState::from_image(image, worker.id, now, &mut budget));
             if image
                 .worker_ejection(worker.id)
@@ -211,7 +211,7 @@ impl ShardLeaderState {
 }
 
 fn count_active_workers(image: &MetadataImage) -> usize {
-    image.brokers().filter(|broker| broker.worker.is_some() && broker.is_active()).count()
+    image.workers().filter(|broker| broker.is_active()).count()
 }
 
 fn phase_of(image: &MetadataImage, id: PartitionId) -> Option<ShardPhase> {

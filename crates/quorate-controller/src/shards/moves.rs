@@ -205,7 +205,7 @@ fn move_event(
     phase: ShardPhase,
     target: NodeId,
 ) -> Result<ShardEvent, ApiError> {
-    if active.get(target).is_none_or(|broker| broker.worker.is_none()) {
+    if active.get(target).is_none_or(|broker| broker.holds_replicas()) {
         let message = format!("{target} is not an active worker, so it cannot own a shard.");
         return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
     }

@@ -230,7 +230,7 @@ pub(super) fn review_workers<C: ControllerContext>(
         proposal.push_metadata(version_0_record(worker_ejection_record(id, None)))?;
     }
 
-    for registered in image.brokers().filter(|broker| broker.worker.is_some() && !broker.fenced) {
+    for registered in image.workers().filter(|broker| !broker.fenced) {
         let id = registered.id;
         let state = &mut proposal.managers_mut().shards;
         let WorkerState { health, activity, .. } = state.workers.entry(id).or_default();

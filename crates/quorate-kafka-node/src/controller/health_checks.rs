@@ -278,7 +278,7 @@ impl CheckedNode<'_> {
                 OwnerCandidates::new(image, |id| (!is_silent(id)).then(|| self.worker_rank(id)));
             Outage {
                 live_brokers: active.filter(|id| *id != without && !is_silent(*id)).collect(),
-                stops_worker: image.worker(without).is_some(),
+                stops_worker: image.is_worker(without),
                 successors: SuccessorSearch::in_controller(
                     candidates.without(without),
                     self.view().controller(),
@@ -314,11 +314,9 @@ impl CheckedNode<'_> {
     /// they can open one.
     fn probing_worker_notes(&self, without: NodeId) -> Vec<String> {
         let image = &self.published.image;
-        let others = image
-            .brokers()
-            .filter(|broker| broker.worker.is_some() && broker.is_active() && broker.id != without);
+        let others = image.workers().filter(|broker| broker.is_active() && broker.id != without);
         let probing = others.filter(|other| {
-            image.worker(without).is_some() && self.worker_rank(other.id) == WorkerRank::Probing
+            image.is_worker(without) && self.worker_rank(other.id) == WorkerRank::Probing
         });
 
         let note = |id| {
@@ -590,7 +588,7 @@ fn outage_notes(
         ),
     }));
 
-    if image.broker(without).is_some_and(|broker| broker.worker.is_none())
+    if image.broker(without).is_some_and(|broker| broker.holds_replicas())
         && image.configs().cluster_config(MIN_INSYNC_REPLICAS).is_none()
     {
         notes.push(format!(

@@ -349,8 +349,8 @@ impl ControllerNode {
         // The tick of a manager or a plan of the balancer has failed. That is no error in the
         // metadata: brokers may be down, for example.
         if let EngineError::Task { cause: ErrorCause::Abandoned(_), task, .. } = error {
-            // A failed plan has an event of its own.
-            if *task != ControllerTask::Balance {
+            // A failed plan has an event of its own, or appears in the status.
+            if !matches!(task, ControllerTask::Balance | ControllerTask::MoveReplicas) {
                 self.events.push(NodeEvent::Warning(error.to_string()));
             }
             return;

@@ -65,7 +65,7 @@ impl WorkerReachability {
         view: ControllerView<'_>,
         events: &mut EventQueue,
     ) -> Option<(NodeId, String)> {
-        let is_worker = |id| view.image.worker(id).is_some();
+        let is_worker = |id| view.image.is_worker(id);
         let is_leader = view.replica.quorum.raft().role() == Role::Leader;
 
         let sender = match &admitted.request {
@@ -108,10 +108,10 @@ impl WorkerReachability {
 
     /// Notes the active workers, because a cut may fence them before the evidence is complete.
     fn update_workers(&mut self, image: &MetadataImage) {
-        self.contacts.retain(|id, _| image.worker(*id).is_some());
-        self.activated.retain(|id, _| image.worker(*id).is_some());
+        self.contacts.retain(|id, _| image.is_worker(*id));
+        self.activated.retain(|id, _| image.is_worker(*id));
 
-        let active = image.brokers().filter(|broker| broker.worker.is_some() && !broker.fenced);
+        let active = image.workers().filter(|broker| !broker.fenced);
         self.activated.extend(active.map(|worker| (worker.id, worker.epoch)));
     }
 
@@ -129,7 +129,7 @@ impl WorkerReachability {
 
         let mut running = 0;
         let mut cut_off = 0;
-        for worker in view.image.brokers().filter(|broker| broker.worker.is_some()) {
+        for worker in view.image.workers() {
             if worker.fenced && self.activated.get(&worker.id) != Some(&worker.epoch) {
                 continue;
             }

@@ -72,7 +72,8 @@ fn no_receiver_problem(image: &MetadataImage, status: &BalancerStatus) -> Option
     let settings = image.balancer_settings();
     settings.replace_after.filter(|_| settings.disk_reserve_percent > 0)?;
 
-    let receivers = Vec::from_iter(running_brokers(image).filter(|id| may_receive(image, *id)));
+    let receivers =
+        Vec::from_iter(running_brokers(image).filter(|id| image.may_receive_replicas(*id)));
     let is_silent = |id: &NodeId| status.silent_brokers.contains(id);
     let lacks_room = |id: &NodeId| {
         let space = status.disks.get(id).map(|disk| disk.space);
@@ -89,10 +90,6 @@ fn no_receiver_problem(image: &MetadataImage, status: &BalancerStatus) -> Option
     };
     let summary = format!("No broker can receive a replica, so a repair would wait for {reason}");
     Some(Problem::new(ProblemKind::BlockedRepair, None, summary))
-}
-
-fn may_receive(image: &MetadataImage, id: NodeId) -> bool {
-    image.broker_mark(id).is_none() && image.broker(id).is_some_and(|broker| broker.is_placeable())
 }
 
 fn full_broker_problem(
@@ -178,7 +175,7 @@ fn empty_broker_notes(image: &MetadataImage, status: Option<&BalancerStatus>) ->
     let count = |id| image.topics().broker_counts(id).replicas;
     let has_givers = running_brokers(image).any(|id| count(id) > 1);
     let empty = running_brokers(image)
-        .filter(|id| has_givers && count(*id) == 0 && may_receive(image, *id));
+        .filter(|id| has_givers && count(*id) == 0 && image.may_receive_replicas(*id));
 
     let settings = image.balancer_settings();
     if settings.is_rebalancing() {
@@ -229,7 +226,7 @@ fn fill_obstacle(image: &MetadataImage, status: &BalancerStatus, id: NodeId) -> 
 }
 
 fn running_brokers(image: &MetadataImage) -> impl Iterator<Item = NodeId> {
-    let running = image.brokers().filter(|broker| broker.is_active() && broker.worker.is_none());
+    let running = image.data_brokers().filter(|broker| broker.is_active());
     running.map(|broker| broker.id)
 }
 
@@ -246,7 +243,7 @@ fn name_brokers(mut ids: impl Iterator<Item = NodeId>) -> Option<String> {
 /// What will happen to the replicas of a broker that is down. A drain has its own note.
 fn down_note(image: &MetadataImage, repair: Option<&RepairStatus>, id: NodeId) -> Option<String> {
     let is_registered = image.broker(id).is_some();
-    let is_down = image.broker(id).is_none_or(|broker| broker.fenced && broker.worker.is_none());
+    let is_down = image.broker(id).is_none_or(|broker| broker.fenced && broker.holds_replicas());
     if !is_down || (is_registered && image.broker_mark(id) == Some(BrokerMark::Drain)) {
         return None;
     }
@@ -276,7 +273,7 @@ fn down_note(image: &MetadataImage, repair: Option<&RepairStatus>, id: NodeId) -
 
 fn mark_note(image: &MetadataImage, id: NodeId, mark: BrokerMark) -> String {
     let counts = image.topics().broker_counts(id);
-    let is_worker = image.worker(id).is_some();
+    let is_worker = image.is_worker(id);
     let node = if is_worker { "Worker" } else { "Broker" };
     let shards = format_count(counts.replicas, "shard", "shards");
     let hint = match image.balancer_settings().replace_after {

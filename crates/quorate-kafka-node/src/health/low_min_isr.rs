@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
+use quorate_metadata::__private::Durability;
 use quorate_metadata::MetadataImage;
 
 use super::MAX_EXAMPLES;
-use super::partitions::{MIN_INSYNC_REPLICAS, parse_min_isr};
+use super::partitions::MIN_INSYNC_REPLICAS;
 
 /// A search of the topics of an image, in steps.
 #[derive(Debug)]
@@ -22,8 +23,7 @@ pub(crate) struct LowMinIsrScan {
 
 impl LowMinIsrScan {
     pub(crate) fn new(image: MetadataImage, default_min_isr: usize) -> LowMinIsrScan {
-        let stored = image.configs().cluster_config(MIN_INSYNC_REPLICAS).and_then(parse_min_isr);
-        let cluster_min_isr = stored.unwrap_or(default_min_isr);
+        let cluster_min_isr = Durability::new(&image).min_isr(None).unwrap_or(default_min_isr);
         LowMinIsrScan { image, cluster_min_isr, found: Vec::new(), next: Some("".into()) }
     }
 
@@ -42,8 +42,8 @@ impl LowMinIsrScan {
                 return false;
             }
 
-            let own = self.image.configs().topic_config(topic.name(), MIN_INSYNC_REPLICAS);
-            if own.and_then(parse_min_isr).unwrap_or(self.cluster_min_isr) == 1
+            let own = Durability::new(&self.image).own_min_isr(topic.name());
+            if own.unwrap_or(self.cluster_min_isr) == 1
                 && !topic.is_single_owner()
                 && topic.partition(0).is_some_and(|it| it.replicas.len() >= it.adding.len() + 3)
             {

@@ -123,7 +123,7 @@ pub(crate) fn lookup_problem(
 pub fn broker_problems(image: &MetadataImage) -> Vec<Problem> {
     // A worker that leaves still serves its shards. If they do not move, they are reported.
     let mut inactive = image.brokers().filter(|broker| {
-        broker.fenced || (broker.in_controlled_shutdown && broker.worker.is_none())
+        broker.fenced || (broker.in_controlled_shutdown && broker.holds_replicas())
     });
 
     let mut problems = Vec::new();

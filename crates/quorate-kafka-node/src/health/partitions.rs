@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use quorate_controller::__private::SuccessorSearch;
 use quorate_controller::ControllerConfig;
+use quorate_metadata::__private::{Durability, parse_min_isr};
 use quorate_metadata::{ConfigKind, MetadataImage, Partition, Topic};
 use quorate_types::NodeId;
 
@@ -26,10 +27,6 @@ pub fn default_min_isr(config: &ControllerConfig) -> usize {
         .get(MIN_INSYNC_REPLICAS)
         .and_then(|value| parse_min_isr(value))
         .unwrap_or(1)
-}
-
-pub(super) fn parse_min_isr(value: &str) -> Option<usize> {
-    value.trim().parse().ok()
 }
 
 /// A partition that needs attention. It is displayed as one line with its name.
@@ -228,12 +225,13 @@ impl PartitionScan {
         overdue: OverdueShards,
         outage: Option<Outage>,
     ) -> PartitionScan {
-        let configs = image.configs();
-        let cluster_min_isr = configs.cluster_config(MIN_INSYNC_REPLICAS).and_then(parse_min_isr);
-        let broker_min_isr = configs.resources_of(ConfigKind::BROKER).filter_map(|broker| {
-            let value = parse_min_isr(configs.get(broker, MIN_INSYNC_REPLICAS)?)?;
-            Some((NodeId(broker.name.parse().ok()?), value))
-        });
+        let settings = Durability::new(&image);
+        let cluster_min_isr = settings.min_isr(None);
+        let broker_min_isr =
+            image.configs().resources_of(ConfigKind::BROKER).filter_map(|broker| {
+                let id = NodeId(broker.name.parse().ok()?);
+                Some((id, settings.of_node(id).min_isr(None)?))
+            });
 
         // The indexes show a healthy cluster without a look at any partition.
         let topics = image.topics();
@@ -266,8 +264,7 @@ impl PartitionScan {
 
         let image = self.image.clone();
         for topic in image.topics().iter_from(&first_topic) {
-            let own = image.configs().topic_config(topic.name(), MIN_INSYNC_REPLICAS);
-            let topic_min_isr = own.and_then(parse_min_isr);
+            let topic_min_isr = Durability::new(&image).own_min_isr(topic.name());
 
             for (index, partition) in topic.partitions_from(std::mem::take(&mut first_index)) {
                 if limit == 0 {

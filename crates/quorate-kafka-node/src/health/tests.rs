@@ -65,7 +65,7 @@ impl Image {
             OwnerCandidates::new(&self.0, |id| live.contains(&id).then_some(WorkerRank::Trusted));
         Outage {
             live_brokers: live.iter().copied().collect(),
-            stops_worker: self.0.worker(without).is_some(),
+            stops_worker: self.0.is_worker(without),
             successors: SuccessorSearch::new(candidates.without(without), Default::default()),
             ignores_non_redundant,
         }

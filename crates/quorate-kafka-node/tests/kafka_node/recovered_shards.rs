@@ -9,7 +9,7 @@ use quorate_engine::ReplicatedState;
 use quorate_kafka_node::recovery::recovered_snapshot;
 use quorate_metadata::directory::StoredMetadata;
 use quorate_metadata::{MetadataImage, MetadataStateMachine};
-use quorate_node::recovery::{RecoveryPlan, SourceSummary, write_directory};
+use quorate_node::recovery::{LogContinuation, SourceSummary, write_directory};
 use quorate_protocol::records::{PartitionRecord, VersionedRecord};
 use quorate_sim::kafka::SourceDisk;
 use quorate_storage::MetaProperties;
@@ -77,7 +77,7 @@ fn recover(image: &MetadataImage, quorum_epoch: i32, seconds: i64) -> MetadataIm
     let end = OffsetAndEpoch::new(90, quorum_epoch);
     let now = WallTime(seconds * 1000);
     let source = SourceSummary { end, is_backup: true, ..SourceSummary::default() };
-    let plan = RecoveryPlan::new(&[source], now).unwrap();
+    let plan = LogContinuation::new(&[source], now).unwrap();
     let mut content = recovered_snapshot(&plan, image, None, None).unwrap();
 
     let disk = MemVfs::new();

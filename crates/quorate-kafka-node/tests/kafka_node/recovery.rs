@@ -9,7 +9,7 @@ use quorate_metadata::{MetadataImage, Partition};
 use quorate_node::events::NodeEvent;
 use quorate_node::io::{Address, NodeFailure};
 use quorate_node::recovery::{
-    RecoverError, RecoveryPlan, SourceSummary, check_target, write_directory,
+    ContinuationError, LogContinuation, SourceSummary, check_target, write_directory,
 };
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_protocol::messages::delete_topics::DeleteTopicState;
@@ -59,7 +59,7 @@ fn directories(cluster: &TestCluster, ids: &[NodeId]) -> Vec<SourceDisk> {
 }
 
 /// Recovers controller 1 from the directories of these nodes.
-fn recover_from(cluster: &mut TestCluster, ids: &[NodeId]) -> RecoveryPlan {
+fn recover_from(cluster: &mut TestCluster, ids: &[NodeId]) -> LogContinuation {
     let sources = directories(cluster, ids);
     recover_with_plan(cluster, controller(1), &sources)
 }
@@ -490,9 +490,9 @@ fn a_quorum_that_was_never_recovered_writes_no_mark() {
 }
 
 /// Writes a recovered directory without any metadata.
-fn write_empty_recovery(disk: &MemVfs, now: WallTime) -> Result<OffsetAndEpoch, RecoverError> {
+fn write_empty_recovery(disk: &MemVfs, now: WallTime) -> Result<OffsetAndEpoch, ContinuationError> {
     let source = SourceSummary { end: OffsetAndEpoch::new(9, 1), ..SourceSummary::default() };
-    let plan = RecoveryPlan::new(&[source], now)?;
+    let plan = LogContinuation::new(&[source], now)?;
     let mut content = recovered_snapshot(&plan, &MetadataImage::default(), None, None)?;
     let meta =
         MetaProperties { cluster_id: Some(CLUSTER.into()), node: Some(NodeId(1)), directory: None };
@@ -529,7 +529,7 @@ fn a_directory_with_data_or_in_use_is_not_written() {
     let disk = cluster.disk(active).clone();
     let dir = Path::new(METADATA_LOG_DIR);
     let locked = check_target(&disk, dir);
-    assert!(matches!(locked, Err(RecoverError::Storage(StorageError::Locked { .. }))));
+    assert!(matches!(locked, Err(ContinuationError::Storage(StorageError::Locked { .. }))));
 
     // Also one that has lost its `meta.properties`.
     cluster.kill(active);
@@ -537,6 +537,6 @@ fn a_directory_with_data_or_in_use_is_not_written() {
     disk.remove(&dir.join("bootstrap.checkpoint")).unwrap();
     let before = disk.files();
     let written = write_empty_recovery(&disk, WallTime(0));
-    assert!(matches!(written, Err(RecoverError::NotEmpty { .. })), "{written:?}");
+    assert!(matches!(written, Err(ContinuationError::NotEmpty { .. })), "{written:?}");
     assert_eq!(disk.files(), before);
 }

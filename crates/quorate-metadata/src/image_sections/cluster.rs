@@ -252,6 +252,16 @@ impl BrokerRegistration {
         !self.fenced && !self.in_controlled_shutdown
     }
 
+    /// Whether the node is a worker, which owns shards and has no replicas.
+    pub fn is_worker(&self) -> bool {
+        self.worker.is_some()
+    }
+
+    /// Whether the node can have replicas, as Kafka's brokers and data nodes do. A worker cannot.
+    pub fn holds_replicas(&self) -> bool {
+        !self.is_worker()
+    }
+
     /// Whether a replica in `directory` counts as online on this broker. That is the case if the
     /// broker has registered the directory, if the replica has no assigned directory yet, or if the
     /// registration predates directory ids. [`DirectoryId::LOST`] is never online.

@@ -34,7 +34,9 @@ use quorate_types::{BrokerEpoch, NodeId, TopicId, WallTime};
 
 pub use self::ejection::{EjectionCause, WorkerEjection};
 pub use self::last_owner::LastOwner;
-use crate::{LeaderRecovery, MetadataImage, MetadataVersion, Partition, PartitionId};
+use crate::{
+    BrokerRegistration, LeaderRecovery, MetadataImage, MetadataVersion, Partition, PartitionId,
+};
 
 /// A request creates a single-owner topic with this configuration, set to `true`. The value is not
 /// stored as a topic configuration, because it cannot change.
@@ -325,6 +327,22 @@ impl MetadataImage {
     /// The broker with that id, if it is a worker.
     pub fn worker(&self, id: NodeId) -> Option<&WorkerInfo> {
         self.broker(id)?.worker.as_deref()
+    }
+
+    /// Whether the node with that id is registered as a worker.
+    pub fn is_worker(&self, id: NodeId) -> bool {
+        self.worker(id).is_some()
+    }
+
+    /// The registered workers, including fenced ones, in the order of their ids.
+    pub fn workers(&self) -> impl Iterator<Item = &BrokerRegistration> {
+        self.brokers().filter(|broker| broker.is_worker())
+    }
+
+    /// The registered brokers that [hold replicas](BrokerRegistration::holds_replicas), including
+    /// fenced ones, in the order of their ids.
+    pub fn data_brokers(&self) -> impl Iterator<Item = &BrokerRegistration> {
+        self.brokers().filter(|broker| broker.holds_replicas())
     }
 
     /// How many more shards a worker may receive under its [limit](WorkerInfo::max_shards), or

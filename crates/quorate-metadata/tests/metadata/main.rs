@@ -5,6 +5,7 @@ mod common;
 mod conformance;
 mod cost;
 mod directory;
+mod durability;
 mod edge_cases;
 mod fixtures;
 mod levels;

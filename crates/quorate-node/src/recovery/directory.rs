@@ -15,7 +15,7 @@ use quorate_storage::vfs::{DirEntry, LockGuard, OpenMode, Vfs};
 use quorate_storage::{LogFiles, MetaProperties, QuorumState, StorageError};
 use quorate_types::{KRaftVersion, OffsetAndEpoch, WallTime};
 
-use super::RecoverError;
+use super::ContinuationError;
 use crate::bootstrap::INITIAL_VOTERS_FILE;
 use crate::snapshots::SnapshotContent;
 
@@ -29,8 +29,8 @@ const LOST_AND_FOUND: &str = "lost+found";
 /// Changes nothing.
 ///
 /// # Errors
-/// [`RecoverError::NotEmpty`], or [`StorageError::Locked`] if a process uses the directory.
-pub fn check_target(vfs: &dyn Vfs, log_dir: &Path) -> Result<(), RecoverError> {
+/// [`ContinuationError::NotEmpty`], or [`StorageError::Locked`] if a process uses the directory.
+pub fn check_target(vfs: &dyn Vfs, log_dir: &Path) -> Result<(), ContinuationError> {
     // Locking would create the file.
     if vfs.exists(&log_dir.join(LOCK)) {
         lock_directory(vfs, log_dir)?;
@@ -51,7 +51,7 @@ pub fn write_directory(
     content: &mut dyn SnapshotContent,
     now: WallTime,
     progress: &mut dyn FnMut(u64),
-) -> Result<(), RecoverError> {
+) -> Result<(), ContinuationError> {
     // The first check keeps the lock file out of a foreign directory. The second check runs under
     // the lock.
     check_target(vfs, log_dir)?;
@@ -90,7 +90,7 @@ pub fn write_directory(
     Ok(vfs.sync_dir(log_dir).map_err(failed("sync", log_dir))?)
 }
 
-fn check_is_empty(vfs: &dyn Vfs, log_dir: &Path) -> Result<(), RecoverError> {
+fn check_is_empty(vfs: &dyn Vfs, log_dir: &Path) -> Result<(), ContinuationError> {
     let entries = list_directory(vfs, log_dir)?;
     let is_interrupted = entries.iter().any(|entry| entry.name == PENDING_META_PROPERTIES);
     let is_data = |entry: &DirEntry| match entry.name.as_str() {
@@ -101,7 +101,7 @@ fn check_is_empty(vfs: &dyn Vfs, log_dir: &Path) -> Result<(), RecoverError> {
 
     match entries.into_iter().find(is_data) {
         Some(DirEntry { name, .. }) => {
-            Err(RecoverError::NotEmpty { directory: log_dir.to_owned(), name })
+            Err(ContinuationError::NotEmpty { directory: log_dir.to_owned(), name })
         }
         None => Ok(()),
     }
@@ -112,7 +112,7 @@ fn write_snapshot(
     path: &Path,
     content: &mut dyn SnapshotContent,
     progress: &mut dyn FnMut(u64),
-) -> Result<(), RecoverError> {
+) -> Result<(), ContinuationError> {
     let file = vfs.open(path, OpenMode::Truncate).map_err(failed("create", path))?;
     let mut size = 0;
     while let Some(batch) = content.next_batch()? {

@@ -5,10 +5,10 @@
 //! which all later snapshots repeat.
 //!
 //! 1. Summarize each surviving log as a [`SourceSummary`].
-//! 2. [`RecoveryPlan::new`] chooses the source, and the offset and epoch at which the log
+//! 2. [`LogContinuation::new`] chooses the source, and the offset and epoch at which the log
 //!    continues.
-//! 3. Encode the state with [`RecoveryPlan::snapshot_header`]. Raise the counters in the state by
-//!    the [`RecoveryMargins`].
+//! 3. Encode the state with [`LogContinuation::snapshot_header`]. Raise the counters in the state
+//!    by the [`RecoveryMargins`].
 //! 4. [`write_directory`] writes the snapshot.
 //!
 //! No record of an old log is ever continued: its node loads the snapshot, which replaces all of
@@ -26,13 +26,13 @@ use quorate_types::Epoch;
 
 pub use self::directory::{check_target, write_directory};
 pub(crate) use self::plan::is_replaceable;
-pub use self::plan::{RecoveryPlan, SourceSummary};
+pub use self::plan::{LogContinuation, SourceSummary};
 use crate::replica::CodecError;
 
 /// The reason why a log cannot be recovered.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum RecoverError {
+pub enum ContinuationError {
     /// No source has a record.
     #[error("no source contains any records; use the directory of another node, or a backup")]
     NoRecords,

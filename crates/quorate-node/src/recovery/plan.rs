@@ -17,7 +17,7 @@ use quorate_types::{
     Epoch, KRaftVersion, NodeId, Offset, OffsetAndEpoch, RecoveryPoint, VoterSet, WallTime,
 };
 
-use super::RecoverError;
+use super::ContinuationError;
 
 /// How long a recovery can be replaced, in seconds and so in epochs.
 const REPLACEABLE_SECONDS: i64 = 24 * 60 * 60;
@@ -43,18 +43,18 @@ pub struct SourceSummary {
 /// The decisions of a recovery.
 ///
 /// ```
-/// use quorate_node::recovery::{RecoveryPlan, SourceSummary};
+/// use quorate_node::recovery::{LogContinuation, SourceSummary};
 /// use quorate_types::{Epoch, OffsetAndEpoch, WallTime};
 ///
 /// let log =
 ///     |offset| SourceSummary { end: OffsetAndEpoch::new(offset, 5), ..SourceSummary::default() };
-/// let plan = RecoveryPlan::new(&[log(90), log(95)], WallTime(0))?;
+/// let plan = LogContinuation::new(&[log(90), log(95)], WallTime(0))?;
 /// assert_eq!((plan.chosen, plan.point.start.epoch), (1, Epoch(1_005)));
-/// # Ok::<(), quorate_node::recovery::RecoverError>(())
+/// # Ok::<(), quorate_node::recovery::ContinuationError>(())
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct RecoveryPlan {
+pub struct LogContinuation {
     /// The index of the source whose state is recovered.
     pub chosen: usize,
     /// The index of the newest source that has followed a recovery which this recovery replaces.
@@ -72,18 +72,21 @@ pub struct RecoveryPlan {
     earlier_points: Vec<RecoveryPoint>,
 }
 
-impl RecoveryPlan {
+impl LogContinuation {
     /// Plans a recovery from sources of one cluster.
     ///
     /// # Errors
-    /// [`RecoverError::NoRecords`], [`RecoverError::OutOfRange`]
-    pub fn new(sources: &[SourceSummary], now: WallTime) -> Result<RecoveryPlan, RecoverError> {
+    /// [`ContinuationError::NoRecords`], [`ContinuationError::OutOfRange`]
+    pub fn new(
+        sources: &[SourceSummary],
+        now: WallTime,
+    ) -> Result<LogContinuation, ContinuationError> {
         let epochs = sources.iter().map(|source| source.end.epoch.max(source.quorum_epoch));
         let seen_epoch = epochs.max().unwrap_or_default();
         let seen_offset = sources.iter().map(|source| source.end.offset).max().unwrap_or_default();
         let earlier_count = sources.iter().map(|source| source.recoveries.len()).max().unwrap_or(0);
         let start = recovery_start(seen_offset, seen_epoch, earlier_count, now)
-            .map_err(|epoch| RecoverError::OutOfRange { epoch })?;
+            .map_err(|epoch| ContinuationError::OutOfRange { epoch })?;
 
         let (chosen, replaced) = choose_sources(sources, now)?;
         let source = &sources[chosen];
@@ -113,7 +116,7 @@ impl RecoveryPlan {
             old_voters: old_voters.into_iter().collect(),
             replaced_logs,
         };
-        Ok(RecoveryPlan {
+        Ok(LogContinuation {
             chosen,
             replaced,
             replaced_points,
@@ -152,9 +155,9 @@ pub(crate) fn is_replaceable(epoch: Epoch, now: WallTime) -> bool {
 fn choose_sources(
     sources: &[SourceSummary],
     now: WallTime,
-) -> Result<(usize, Option<usize>), RecoverError> {
+) -> Result<(usize, Option<usize>), ContinuationError> {
     let has_records = |end: OffsetAndEpoch| end.offset > Offset::ZERO && end.epoch >= Epoch(0);
-    let newest = newest_source(sources, has_records).ok_or(RecoverError::NoRecords)?;
+    let newest = newest_source(sources, has_records).ok_or(ContinuationError::NoRecords)?;
 
     // The newest log may follow a recent recovery that has missed the records of another source.
     let points = followed_points(sources, sources[newest].end);
@@ -239,12 +242,12 @@ mod tests {
         SourceSummary { end, quorum_epoch: end.epoch, ..SourceSummary::default() }
     }
 
-    fn plan(sources: &[SourceSummary], hours: i64) -> RecoveryPlan {
-        RecoveryPlan::new(sources, WallTime(NOW.0 + hours * HOUR_MS)).unwrap()
+    fn plan(sources: &[SourceSummary], hours: i64) -> LogContinuation {
+        LogContinuation::new(sources, WallTime(NOW.0 + hours * HOUR_MS)).unwrap()
     }
 
     /// A log that has followed the recovery for some time.
-    fn follower_of(plan: &RecoveryPlan) -> SourceSummary {
+    fn follower_of(plan: &LogContinuation) -> SourceSummary {
         let start = plan.point.start;
         let recoveries = plan.snapshot_header(None).recoveries;
         SourceSummary { recoveries, ..log(start.offset.0 + 5_000, start.epoch.0 + 3) }
@@ -271,7 +274,7 @@ mod tests {
     #[test]
     fn recoveries_from_a_backup_of_a_young_recovery_differ_too() {
         let backup = [SourceSummary { is_backup: true, ..follower_of(&plan(&[log(90, 5)], 0)) }];
-        let after = |seconds: i64| RecoveryPlan::new(&backup, WallTime(NOW.0 + seconds * 1_000));
+        let after = |seconds: i64| LogContinuation::new(&backup, WallTime(NOW.0 + seconds * 1_000));
         assert!(after(20).unwrap().margins.producer_ids > after(10).unwrap().margins.producer_ids);
     }
 
@@ -340,11 +343,15 @@ mod tests {
 
     #[test]
     fn sources_without_records_or_with_implausible_numbers_are_refused() {
-        let error = |sources: &[SourceSummary], now| RecoveryPlan::new(sources, now).unwrap_err();
-        assert!(matches!(error(&[], NOW), RecoverError::NoRecords));
-        assert!(matches!(error(&[log(0, 0)], NOW), RecoverError::NoRecords));
-        assert!(matches!(error(&[log(1, i32::MAX)], NOW), RecoverError::OutOfRange { .. }));
-        assert!(matches!(error(&[log(i64::MAX, 1)], NOW), RecoverError::OutOfRange { .. }));
-        assert!(matches!(error(&[log(1, 1)], WallTime(i64::MAX)), RecoverError::OutOfRange { .. }));
+        let error =
+            |sources: &[SourceSummary], now| LogContinuation::new(sources, now).unwrap_err();
+        assert!(matches!(error(&[], NOW), ContinuationError::NoRecords));
+        assert!(matches!(error(&[log(0, 0)], NOW), ContinuationError::NoRecords));
+        assert!(matches!(error(&[log(1, i32::MAX)], NOW), ContinuationError::OutOfRange { .. }));
+        assert!(matches!(error(&[log(i64::MAX, 1)], NOW), ContinuationError::OutOfRange { .. }));
+        assert!(matches!(
+            error(&[log(1, 1)], WallTime(i64::MAX)),
+            ContinuationError::OutOfRange { .. }
+        ));
     }
 }

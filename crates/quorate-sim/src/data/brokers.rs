@@ -536,7 +536,7 @@ impl<R: Replication> DataSimulation<R> {
     }
 
     fn slow_fetch_bytes(&self, follower: NodeId) -> Option<usize> {
-        self.slow_follower.filter(|(slow, _)| *slow == follower).map(|(_, bytes)| bytes)
+        self.faults.slow_follower.filter(|(slow, _)| *slow == follower).map(|(_, bytes)| bytes)
     }
 
     pub(super) fn on_fetch(

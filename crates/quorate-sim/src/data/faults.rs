@@ -6,16 +6,41 @@ use quorate_kafka_node::startup::take_previous_broker_epoch;
 use quorate_metadata::Partition;
 use quorate_protocol::messages::ElectLeadersRequest;
 use quorate_protocol::messages::elect_leaders::TopicPartitions;
-use quorate_types::{DirectoryId, NodeId};
+use quorate_types::{DirectoryId, NodeId, Rng};
 
-use super::Replication;
 use super::brokers::{Measuring, broker_node};
 use super::run::TOPIC;
 use super::simulation::DataSimulation;
+use super::{Disaster, Replication};
 use crate::kafka::driver::Workload;
 use crate::kafka::faults::{BrokerFault, cut_power};
 use crate::machine::DIRECTORY;
 use crate::violation::{CheckResult, InvariantViolation};
+
+/// The faults that are in effect, and those that the run may still have.
+#[derive(Default)]
+pub(super) struct FaultState {
+    /// Whether the run is in a phase with faults.
+    pub(super) are_active: bool,
+    /// The faults are ended after one in this many; never if it is zero.
+    pub(super) repair_one_in: u64,
+    /// A replica trims after applying its entries in one of this many cases; never if it is zero.
+    pub(super) trim_one_in: u64,
+    /// Whether the next leader whose ISR grows is cut off before it learns of that.
+    pub(super) is_expansion_hidden: bool,
+    /// Each fetch of this broker carries about so many bytes, and is followed by a pause.
+    pub(super) slow_follower: Option<(NodeId, usize)>,
+    pub(super) lost_disks: u32,
+    pub(super) disaster: Option<Disaster>,
+}
+
+impl FaultState {
+    pub(super) fn new(rng: &mut Rng) -> FaultState {
+        let repair_one_in = [2, 3, 0][rng.index(3)];
+        let trim_one_in = [1, 4, 16, 0][rng.index(4)];
+        FaultState { repair_one_in, trim_one_in, ..FaultState::default() }
+    }
+}
 
 impl<R: Replication> DataSimulation<R> {
     pub(super) fn inject(&mut self, fault: BrokerFault, broker: NodeId) -> CheckResult {
@@ -25,7 +50,7 @@ impl<R: Replication> DataSimulation<R> {
             BrokerFault::FailStorage => self.fail_storage(broker),
             BrokerFault::HideIsrExpansion => {
                 self.nodes.heal_network();
-                self.is_expansion_hidden = true;
+                self.faults.is_expansion_hidden = true;
                 self.nodes.start_all()?;
             }
             BrokerFault::LoseDisk => self.lose_disk(broker)?,
@@ -106,10 +131,10 @@ impl<R: Replication> DataSimulation<R> {
     }
 
     fn lose_disk(&mut self, id: NodeId) -> CheckResult {
-        if self.lost_disks == self.invariants.settings.max_lost_disks {
+        if self.faults.lost_disks == self.invariants.settings.max_lost_disks {
             return Ok(());
         }
-        self.lost_disks += 1;
+        self.faults.lost_disks += 1;
         self.nodes.kill(id);
         self.react_to_nodes()?;
 
@@ -236,8 +261,8 @@ impl<R: Replication> DataSimulation<R> {
     /// Ends these faults. A broker with a failed directory or replica is restarted, as its log
     /// demands.
     pub(super) fn repair_storage(&mut self) -> CheckResult {
-        self.has_faults = false;
-        self.is_expansion_hidden = false;
+        self.faults.are_active = false;
+        self.faults.is_expansion_hidden = false;
         for broker in self.brokers.values_mut() {
             broker.job_slowdown = 1;
             broker.make_room();
@@ -266,7 +291,7 @@ impl<R: Replication> DataSimulation<R> {
     /// The controller has accepted a new member. The leader learns nothing of it, and the member
     /// gets no more records.
     pub(super) fn hide_expansion(&mut self, leader: NodeId, member: NodeId) {
-        self.is_expansion_hidden = false;
+        self.faults.is_expansion_hidden = false;
         for controller in self.nodes.controllers() {
             self.nodes.net.block(controller, leader);
         }

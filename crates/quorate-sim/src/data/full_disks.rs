@@ -43,7 +43,7 @@ const MIN_LOG_STEPS: u64 = 20;
 impl<R: Replication> DataSimulation<R> {
     /// Does nothing if the storage measures nothing. The producers must be paused.
     pub(super) fn fill_disks_with_copies(&mut self) -> CheckResult {
-        self.trim_one_in = 0;
+        self.faults.trim_one_in = 0;
         let running = self.running_brokers();
         for &broker in &running {
             self.set_mark(broker, None)?;
@@ -76,12 +76,12 @@ impl<R: Replication> DataSimulation<R> {
             });
             self.shrink_disks(reserve * 2, reserve * 10)?;
             let max_bytes = (bytes / u64::from(SLOW_FETCH_COUNT)) as usize;
-            self.slow_follower = Some((receiver, max_bytes));
+            self.faults.slow_follower = Some((receiver, max_bytes));
 
             target[0] = receiver;
             self.nodes.send_to_controller(reassignment_request(&[largest], &target))?;
             self.run_with_room(SLOW_FETCH_PAUSE * SLOW_FETCH_COUNT)?;
-            self.slow_follower = None;
+            self.faults.slow_follower = None;
         }
         self.finish_paused_copies()?;
 

@@ -26,12 +26,12 @@ impl<R: Replication> DataSimulation<R> {
     /// All replicas must be in sync, and the minimum ISR must allow the loss of one.
     pub(super) fn let_follower_return_late(&mut self) -> CheckResult {
         let late = self.random_broker();
-        self.trim_one_in = 0;
+        self.faults.trim_one_in = 0;
         self.producers.iter_mut().for_each(|producer| producer.is_paused = false);
         self.isolate_until_fenced(&[late])?;
 
         self.nodes.note(Some(late), || "returns, and fetches slowly");
-        self.slow_follower = Some((late, 1));
+        self.faults.slow_follower = Some((late, 1));
         self.nodes.heal_network();
         let missed = self.led_logs();
         for _ in 0..4 {
@@ -54,7 +54,7 @@ impl<R: Replication> DataSimulation<R> {
             }
         }
 
-        self.slow_follower = None;
+        self.faults.slow_follower = None;
         self.wait_until(JOINS, |this| {
             let mut partitions =
                 this.partitions.iter().filter_map(|id| this.image().topics().partition(*id));

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_metadata::balancing::{BrokerMark, PAUSED_CONFIG};
-use quorate_metadata::{MetadataImage, Partition, PartitionId};
+use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate_protocol::messages::{CreatePartitionsRequest, UnregisterBrokerRequest};
 use quorate_types::{DiskSpace, NodeId};
@@ -30,10 +30,7 @@ pub(super) const REPLACE_AFTER: Duration = Duration::from_secs(1);
 /// How long an operator leaves diverged logs to the controller.
 const OPERATOR_DELAY: Duration = Duration::from_secs(5);
 
-const REPLACEMENT_FIRST: &str = "a replica is removed only when its replacement is in sync";
-const ISR_KEPT: &str = "a repair shrinks the ISR only if all remaining replicas are in sync";
 const RESTORED: &str = "each partition with a leader gets all its replicas in sync";
-const SAME_FACTOR: &str = "an added partition has the replication factor of its topic";
 const AT_REST: &str = "the moves of replicas end after the faults";
 const COMPLETED: &str = "a repair that waits for no replica is completed";
 
@@ -83,12 +80,12 @@ impl<R: Replication> DataSimulation<R> {
     /// No election waits for an unregistered broker, so its disk counts among those that the run
     /// loses.
     fn unregister_dead_broker(&mut self) -> CheckResult {
-        let may_lose_disk = self.lost_disks < self.invariants.settings.max_lost_disks;
+        let may_lose_disk = self.faults.lost_disks < self.invariants.settings.max_lost_disks;
         let Some(&broker) = self.nodes.dead_machines.first().filter(|_| may_lose_disk) else {
             return Ok(());
         };
 
-        self.lost_disks += 1;
+        self.faults.lost_disks += 1;
         self.nodes.note(None, || format!("the operator unregisters {broker}"));
         self.nodes.send_to_controller(UnregisterBrokerRequest {
             broker_id: broker.0,
@@ -235,106 +232,6 @@ impl<R: Replication> DataSimulation<R> {
         self.run_for(REPLACE_AFTER * 2)
     }
 
-    /// Checks the partitions that one batch of the metadata has added or changed.
-    pub(super) fn check_repair(
-        &mut self,
-        before: &MetadataImage,
-        after: &MetadataImage,
-    ) -> CheckResult {
-        self.start_added_partitions(after)?;
-        for &dead in &self.nodes.dead_machines {
-            if before.broker(dead).is_some() && after.broker(dead).is_none() {
-                self.invariants.on_disk_lost(dead, false);
-            }
-        }
-
-        for id in self.partitions.clone() {
-            let Some((before, after)) =
-                before.topics().partition(id).zip(after.topics().partition(id))
-            else {
-                continue;
-            };
-            self.follow_copies(id, &before, &after);
-            self.check_removal(id, &before, &after)?;
-        }
-        Ok(())
-    }
-
-    fn start_added_partitions(&mut self, image: &MetadataImage) -> CheckResult {
-        // The first partitions begin with the run.
-        let Some(topic) = image.topics().by_name(TOPIC).filter(|_| !self.producers.is_empty())
-        else {
-            return Ok(());
-        };
-
-        for (index, partition) in topic.partitions_from(self.partitions.len() as i32) {
-            let id = PartitionId::new(topic.id(), index);
-            if partition.replicas.len() != self.invariants.settings.replication_factor {
-                return Err(violation(SAME_FACTOR, id, format!("{partition:?}")));
-            }
-            self.partitions.push(id);
-            self.invariants.on_partition_added(id, &partition);
-        }
-        self.start_producers();
-        Ok(())
-    }
-
-    /// Notes what each added replica must keep through a power failure once it is in sync: the
-    /// writes that were committed before its copy began.
-    fn follow_copies(&mut self, id: PartitionId, before: &Partition, after: &Partition) {
-        if !self.invariants.has_pending_election(id) {
-            for &added in after.adding.iter().filter(|node| !before.has_replica(**node)) {
-                self.ends_to_copy.insert((id, added), self.invariants.last_committed_offset(id));
-            }
-        }
-
-        for &member in after.isr.iter().filter(|node| !before.is_in_isr(**node)) {
-            // The broker may have lost its files since the fetch that has admitted it.
-            let open_end = self.log_ends(member).get(&id).map(|ends| ends.end);
-            let copied = self.ends_to_copy.remove(&(id, member));
-            let copied = copied.filter(|end| Some(*end) <= open_end && before.leader.is_some());
-
-            self.brokers.entry(member).and_modify(|broker| {
-                broker.on_replica_in_sync(id);
-                broker.copied_ends.extend(copied.map(|end| (id, end)));
-            });
-        }
-    }
-
-    /// After an unsafe election, the replicas may rightly truncate what they have copied.
-    pub(super) fn forget_copied_ends(&mut self, id: PartitionId) {
-        self.ends_to_copy.retain(|(partition, _), _| *partition != id);
-        for broker in self.brokers.values_mut() {
-            broker.copied_ends.remove(&id);
-        }
-    }
-
-    fn check_removal(
-        &mut self,
-        id: PartitionId,
-        before: &Partition,
-        after: &Partition,
-    ) -> CheckResult {
-        let removed: Vec<NodeId> =
-            before.replicas.iter().copied().filter(|node| !after.has_replica(*node)).collect();
-        if removed.is_empty() {
-            return Ok(());
-        }
-
-        let factor = self.invariants.settings.replication_factor;
-        if let Some(invariant) = violated_by_removal(before, after, &removed, factor) {
-            return Err(violation(invariant, id, format!("from {before:?} to {after:?}")));
-        }
-        self.read_logs(id)?.iter().for_each(|log| self.invariants.remember_log(id, log));
-        self.invariants.check_removal(id, &removed, after)?;
-
-        self.replaced_replicas += removed.len() as u64;
-        for broker in removed {
-            self.brokers.entry(broker).and_modify(|broker| broker.on_replica_moved(id));
-        }
-        Ok(())
-    }
-
     /// After the faults, the operator only drains one broker, and those that an outage names.
     pub(super) fn finish_repair(&mut self) -> CheckResult {
         self.repair_storage()?;
@@ -385,10 +282,12 @@ impl<R: Replication> DataSimulation<R> {
         })?;
 
         // A broker receives a replica for a better balance only when it has run for the delay.
-        let mut last_move = (self.replaced_replicas, self.nodes.now);
+        let mut last_move = (self.repair_invariants.replaced_replicas(), self.nodes.now);
         self.wait_until(AT_REST, |this| {
-            if this.replaced_replicas != last_move.0 || has_moves_with_leader(this.image()) {
-                last_move = (this.replaced_replicas, this.nodes.now);
+            if this.repair_invariants.replaced_replicas() != last_move.0
+                || has_moves_with_leader(this.image())
+            {
+                last_move = (this.repair_invariants.replaced_replicas(), this.nodes.now);
             }
             Ok(this.nodes.now.since(last_move.1) > REPLACE_AFTER * 4)
         })
@@ -412,28 +311,4 @@ impl<R: Replication> DataSimulation<R> {
 
 pub(super) fn has_moves_with_leader(image: &MetadataImage) -> bool {
     image.topics().reassigning().any(|(_, partition)| partition.leader.is_some())
-}
-
-fn violated_by_removal(
-    before: &Partition,
-    after: &Partition,
-    removed: &[NodeId],
-    factor: usize,
-) -> Option<&'static str> {
-    let is_unfinished_copy = |node: &NodeId| {
-        before.adding.contains(node) && !before.is_in_isr(*node) && !before.is_in_elr(*node)
-    };
-    let mut added = after
-        .replicas
-        .iter()
-        .filter(|node| before.adding.contains(node) || !before.has_replica(**node));
-    let is_complete = after.replicas.len() == factor && added.all(|node| after.is_in_isr(*node));
-    if !is_complete && !removed.iter().all(is_unfinished_copy) {
-        return Some(REPLACEMENT_FIRST);
-    }
-
-    // As in Kafka, an operator's move of two replicas completes although the third is out of sync.
-    let is_operators = before.adding.len() > 1 && before.target_replicas() == after.replicas;
-    let has_shrunk = after.isr.len() < before.isr.len().min(after.replicas.len());
-    (has_shrunk && !is_operators).then_some(ISR_KEPT)
 }

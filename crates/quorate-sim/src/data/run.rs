@@ -132,7 +132,7 @@ pub(super) fn new_simulation<R: Replication>(
 
     let mut simulation = DataSimulation::<R>::new(run.new_nodes(spec, rng), settings);
     simulation.workload = workload;
-    simulation.disaster = disaster;
+    simulation.faults.disaster = disaster;
     simulation.has_repair = has_repair;
     simulation
 }
@@ -198,7 +198,7 @@ impl<R: Replication> Workload for DataSimulation<R> {
             self.finish_repair()?;
         }
         self.wait_until_writable()?;
-        if let Some(disaster) = self.disaster {
+        if let Some(disaster) = self.faults.disaster {
             self.run_disaster(disaster)?;
             run.inject_faults(self)?;
             self.wait_until_writable()?;
@@ -229,7 +229,7 @@ impl<R: Replication> Workload for DataSimulation<R> {
         }
 
         // Elections rarely lose an applied entry, so random faults would not test a rebuild.
-        if !self.states.is_empty() && !self.has_repair {
+        if self.state_invariants.has_seen_states() && !self.has_repair {
             self.lose_applied_entries()?;
             self.wait_until_writable()?;
             self.compare_replicas()?;
@@ -254,7 +254,7 @@ impl<R: Replication> Workload for DataSimulation<R> {
             unclean_elections: self.invariants.unclean_elections(),
             forced_elections: self.invariants.forced_elections,
             snapshots: self.snapshots,
-            replaced_replicas: self.replaced_replicas,
+            replaced_replicas: self.repair_invariants.replaced_replicas(),
             rebuilt_replicas: self.store.rebuilt_replicas,
             lost: self.invariants.lost_writes(),
         };
@@ -262,11 +262,11 @@ impl<R: Replication> Workload for DataSimulation<R> {
     }
 
     fn next_event_time(&self) -> Option<MonoTime> {
-        self.queue.keys().next().map(|(at, _)| *at)
+        self.queue.next_time()
     }
 
     fn process_event(&mut self) -> CheckResult {
-        self.queue.pop_first().map_or(Ok(()), |(_, event)| self.handle_event(event))
+        self.queue.pop().map_or(Ok(()), |event| self.handle_event(event))
     }
 
     fn check(&mut self) -> CheckResult {
@@ -292,11 +292,11 @@ impl<R: Replication> Workload for DataSimulation<R> {
     fn repair_time(&mut self) -> Option<Duration> {
         let rng = &mut self.nodes.rng;
         let most = self.nodes.cluster.spec.session_timeout;
-        rng.one_in(self.repair_one_in).then(|| rng.duration(Duration::from_millis(1), most))
+        rng.one_in(self.faults.repair_one_in).then(|| rng.duration(Duration::from_millis(1), most))
     }
 
     fn before_fault(&mut self) -> CheckResult {
-        self.has_faults = true;
+        self.faults.are_active = true;
         self.check_all_logs()?;
         self.inject_manager_fault();
         if let Some(this) = self.as_store() {

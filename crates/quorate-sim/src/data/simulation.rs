@@ -10,17 +10,20 @@ use quorate_broker::replicas::{ReplicaFetchRequest, ReplicaFetchResponse};
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_node::io::Now;
 use quorate_protocol::messages::CallManagerRequest;
-use quorate_types::{LeaderEpoch, MonoTime, NodeId, Offset};
+use quorate_types::{MonoTime, NodeId, Offset};
 
 use super::brokers::{DataBroker, Fetcher};
 use super::clients::Producer;
 use super::entry_archive::EntryArchive;
+use super::faults::FaultState;
 use super::invariants::{DataInvariants, LogContents, WriteFormat};
 use super::manager_workload::AnyWorkload;
+use super::repair_invariants::RepairInvariants;
 use super::settings::DurabilitySettings;
+use super::state_invariants::StateInvariants;
 use super::store::{Store, StoreEvent, StoreState};
 use super::trimming::SnapshotTransfer;
-use super::{ClientWrite, Disaster, Replication};
+use super::{ClientWrite, Replication};
 use crate::kafka::KafkaCluster;
 use crate::simulation::Simulation;
 use crate::violation::{CheckResult, InvariantViolation};
@@ -66,6 +69,28 @@ pub(super) enum DataEvent {
     Store(StoreEvent),
 }
 
+/// Events of the same time keep their order.
+#[derive(Default)]
+pub(super) struct EventQueue {
+    events: BTreeMap<(MonoTime, u64), DataEvent>,
+    count: u64,
+}
+
+impl EventQueue {
+    fn push(&mut self, time: MonoTime, event: DataEvent) {
+        self.count += 1;
+        self.events.insert((time, self.count), event);
+    }
+
+    pub(super) fn next_time(&self) -> Option<MonoTime> {
+        self.events.keys().next().map(|(time, _)| *time)
+    }
+
+    pub(super) fn pop(&mut self) -> Option<DataEvent> {
+        self.events.pop_first().map(|(_, event)| event)
+    }
+}
+
 /// The identity function, which exists only if `R` is [`Store`].
 type StoreCast<R> = fn(&mut DataSimulation<R>) -> &mut DataSimulation<Store>;
 
@@ -78,32 +103,17 @@ pub(super) struct DataSimulation<R: Replication> {
     pub(super) pause_max: Duration,
     pub(super) invariants: DataInvariants,
     pub(super) workload: Option<Box<dyn AnyWorkload>>,
-    pub(super) disaster: Option<Disaster>,
+    pub(super) faults: FaultState,
     /// Whether the controller restores replicas.
     pub(super) has_repair: bool,
-    pub(super) replaced_replicas: u64,
-    /// For each replica that is being added, the end of the writes that were committed before.
-    pub(super) ends_to_copy: BTreeMap<(PartitionId, NodeId), Offset>,
-    /// Each fetch of this broker carries about so many bytes, and is followed by a pause.
-    pub(super) slow_follower: Option<(NodeId, usize)>,
-    /// The faults are ended after one in this many; never if it is zero.
-    pub(super) repair_one_in: u64,
-    /// Whether the next leader whose ISR grows is cut off before it learns of that.
-    pub(super) is_expansion_hidden: bool,
-    pub(super) lost_disks: u32,
-    /// Whether the run is in a phase with faults.
-    pub(super) has_faults: bool,
-    /// A replica trims after applying its entries in one of this many cases; never if it is zero.
-    pub(super) trim_one_in: u64,
+    pub(super) repair_invariants: RepairInvariants,
+    pub(super) state_invariants: StateInvariants,
     /// The number of installed snapshots.
     pub(super) snapshots: u64,
     pub(super) archives: BTreeMap<PartitionId, EntryArchive>,
-    /// The first state that was seen at each position, and its broker.
-    pub(super) states: BTreeMap<(PartitionId, Offset, Option<LeaderEpoch>), (NodeId, String)>,
     /// The end of the metadata that the invariants know.
     checked_end: Offset,
-    pub(super) queue: BTreeMap<(MonoTime, u64), DataEvent>,
-    pub(super) event_count: u64,
+    pub(super) queue: EventQueue,
     pub(super) store: StoreState,
     pub(super) store_cast: Option<StoreCast<R>>,
 }
@@ -125,22 +135,14 @@ impl<R: Replication> DataSimulation<R> {
             pause_max: Duration::from_millis([25, 50, 80][nodes.rng.index(3)]),
             invariants,
             workload: None,
-            disaster: None,
+            faults: FaultState::new(&mut nodes.rng),
             has_repair: false,
-            replaced_replicas: 0,
-            ends_to_copy: BTreeMap::new(),
-            slow_follower: None,
-            repair_one_in: [2, 3, 0][nodes.rng.index(3)],
-            is_expansion_hidden: false,
-            lost_disks: 0,
-            has_faults: false,
-            trim_one_in: [1, 4, 16, 0][nodes.rng.index(4)],
+            repair_invariants: RepairInvariants::default(),
+            state_invariants: StateInvariants::default(),
             snapshots: 0,
             archives: BTreeMap::new(),
-            states: BTreeMap::new(),
             checked_end: Offset::ZERO,
-            queue: BTreeMap::new(),
-            event_count: 0,
+            queue: EventQueue::default(),
             store: StoreState::default(),
             store_cast: None,
             nodes,
@@ -166,8 +168,7 @@ impl<R: Replication> DataSimulation<R> {
     }
 
     pub(super) fn schedule(&mut self, after: Duration, event: DataEvent) {
-        self.event_count += 1;
-        self.queue.insert((self.nodes.now + after, self.event_count), event);
+        self.queue.push(self.nodes.now + after, event);
     }
 
     /// The time that the process of a broker sees.
@@ -226,7 +227,7 @@ impl<R: Replication> DataSimulation<R> {
             if self.invariants.has_pending_election(id) {
                 self.forget_copied_ends(id);
             }
-            if self.is_expansion_hidden
+            if self.faults.is_expansion_hidden
                 && let (Some(leader), Some(member)) = (partition.leader, change.new_member)
             {
                 self.hide_expansion(leader, member);

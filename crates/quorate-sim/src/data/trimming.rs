@@ -1,5 +1,4 @@
-//! Makes the replicas apply and trim their logs, carries their snapshots, and compares their
-//! states.
+//! Makes the replicas apply and trim their logs, and carries their snapshots.
 
 use std::time::Duration;
 
@@ -10,13 +9,9 @@ use quorate_types::{NodeId, Offset};
 
 use super::Replication;
 use super::brokers::{Fetcher, broker_node};
-use super::invariants::violation;
 use super::simulation::{DataEvent, DataSimulation};
 use crate::kafka::faults::cut_power;
 use crate::violation::{CheckResult, InvariantViolation};
-
-const EQUAL_STATES: &str = "replicas that have applied the same entries have the same state";
-const ALL_APPLIED: &str = "a state has applied exactly the committed entries of its log";
 
 /// A snapshot on its way from a leader to a follower.
 pub(super) struct SnapshotTransfer {
@@ -38,7 +33,7 @@ impl<R: Replication> DataSimulation<R> {
         let Some(high_watermark) = self.check_state(broker, id)? else {
             return Ok(());
         };
-        if !self.nodes.rng.one_in(self.trim_one_in) {
+        if !self.nodes.rng.one_in(self.faults.trim_one_in) {
             return Ok(());
         }
 
@@ -58,8 +53,8 @@ impl<R: Replication> DataSimulation<R> {
         Ok(())
     }
 
-    /// Compares a replica's state with the first state that was seen at the same position. Returns
-    /// the replica's high watermark, if the replica is open.
+    /// Lets a replica apply its entries, and checks its state. Returns the replica's high
+    /// watermark, if the replica is open.
     fn check_state(
         &mut self,
         broker: NodeId,
@@ -77,18 +72,7 @@ impl<R: Replication> DataSimulation<R> {
             return Ok(Some(high_watermark));
         };
 
-        if applied.offset != high_watermark {
-            let detail =
-                format!("{broker} is at {applied}, and has committed up to {high_watermark}");
-            return Err(violation(ALL_APPLIED, id, detail));
-        }
-
-        let key = (id, applied.offset, applied.last_epoch);
-        let (first, expected) = self.states.entry(key).or_insert_with(|| (broker, state.clone()));
-        if state != *expected {
-            let detail = format!("at {applied}, {first} had {expected}, and {broker} has {state}");
-            return Err(violation(EQUAL_STATES, id, detail));
-        }
+        self.state_invariants.check((broker, id), high_watermark, applied, state)?;
         Ok(Some(high_watermark))
     }
 
@@ -153,7 +137,7 @@ impl<R: Replication> DataSimulation<R> {
         change: impl FnOnce(&mut R::Storage),
     ) {
         let files = self.brokers[&id].files.clone();
-        let may_fail = self.has_faults && self.nodes.rng.one_in(one_in);
+        let may_fail = self.faults.are_active && self.nodes.rng.one_in(one_in);
         if may_fail {
             files.fail_syncs(self.nodes.rng.below(6), u64::MAX);
         }

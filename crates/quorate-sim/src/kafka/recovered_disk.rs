@@ -6,7 +6,7 @@ use std::path::Path;
 use quorate_kafka_node::recovery::{recovered_snapshot, summarize_source};
 use quorate_metadata::MetadataImage;
 use quorate_metadata::directory::StoredMetadata;
-use quorate_node::recovery::{RecoveryPlan, SourceSummary, write_directory};
+use quorate_node::recovery::{LogContinuation, SourceSummary, write_directory};
 use quorate_storage::vfs::MemVfs;
 use quorate_storage::{LogSource, MetaProperties};
 use quorate_types::{DirectoryId, Endpoint, NodeId, VersionRange, Voter, VoterSet, WallTime};
@@ -30,7 +30,7 @@ pub enum SourceDisk {
 #[derive(Debug)]
 pub(super) struct RecoveredDisk {
     pub(super) files: MemVfs,
-    pub(super) plan: RecoveryPlan,
+    pub(super) plan: LogContinuation,
     /// The metadata that a node reads from it.
     pub(super) image: MetadataImage,
 }
@@ -90,7 +90,7 @@ fn write_disk(
 ) -> Result<RecoveredDisk, Box<dyn Error>> {
     let dir = Path::new(DIRECTORY);
     let summaries = sources.iter().map(SourceDisk::summary).collect::<Result<Vec<_>, _>>()?;
-    let plan = RecoveryPlan::new(&summaries, now)?;
+    let plan = LogContinuation::new(&summaries, now)?;
 
     let image_of = |index: usize| StoredMetadata::read(sources[index].files(), dir);
     let chosen = image_of(plan.chosen)?.image;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::LogConfig;
 use super::metadata_log::MetadataLog;
-use super::recovery::{RecoveryPlan, RepairAction, TEMPORARY_SEGMENT_EXTENSION, plan_recovery};
+use super::recovery::{LogRepairPlan, RepairAction, TEMPORARY_SEGMENT_EXTENSION, plan_recovery};
 use super::shared_log::{LogState, Segment, SharedLogState};
 use super::vote_marker;
 use crate::error::{IoContext, StorageError};
@@ -120,7 +120,11 @@ fn copy_tail(vfs: &dyn Vfs, from: &Path, start: u64, to: &Path) -> Result<(), St
     vfs.rename(temporary, to).context("rename", temporary)
 }
 
-fn open_segments(vfs: &dyn Vfs, dir: &Path, plan: &RecoveryPlan) -> Result<LogState, StorageError> {
+fn open_segments(
+    vfs: &dyn Vfs,
+    dir: &Path,
+    plan: &LogRepairPlan,
+) -> Result<LogState, StorageError> {
     let open = |base, size, index| -> Result<Segment, StorageError> {
         let path = dir.join(file_names::segment_file_name(base, "log"));
         let file = vfs.open(&path, OpenMode::Write).context("open", &path)?;

@@ -59,7 +59,7 @@ pub(crate) enum RepairAction {
 
 /// The state of a log directory, and the repairs that lead to it.
 #[derive(Debug)]
-pub(crate) struct RecoveryPlan {
+pub(crate) struct LogRepairPlan {
     pub(crate) segments: Vec<ScannedSegment>,
     pub(crate) epochs: EpochStarts,
     pub(crate) recovered: RecoveredState,
@@ -68,7 +68,7 @@ pub(crate) struct RecoveryPlan {
 }
 
 /// Reads the metadata log of a log directory and plans its repair.
-pub(crate) fn plan_recovery(vfs: &dyn Vfs, log_dir: &Path) -> Result<RecoveryPlan, StorageError> {
+pub(crate) fn plan_recovery(vfs: &dyn Vfs, log_dir: &Path) -> Result<LogRepairPlan, StorageError> {
     let dir = &log_dir.join(file_names::METADATA_PARTITION_DIR);
     let mut recovery = Recovery {
         vfs,
@@ -531,7 +531,7 @@ impl Recovery<'_> {
         }
     }
 
-    fn finish_plan(mut self) -> Result<RecoveryPlan, StorageError> {
+    fn finish_plan(mut self) -> Result<LogRepairPlan, StorageError> {
         let mut snapshots = Vec::new();
         for id in &self.entries.snapshots {
             let path = self.partition_dir.join(file_names::snapshot_file_name(*id));
@@ -554,7 +554,7 @@ impl Recovery<'_> {
 
         let epoch = recovered.last_epoch();
         recovered.vote = vote_marker::read_vote(self.vfs, self.log_dir, end, epoch)?;
-        Ok(RecoveryPlan {
+        Ok(LogRepairPlan {
             segments: self.segments,
             epochs: self.epochs,
             recovered,

@@ -11,7 +11,8 @@ use quorate_types::{Epoch, ErrorCode, NodeId};
 use tokio::time::{Instant, sleep};
 
 use super::AdminClient;
-use crate::health::survey::{Survey, SurveyError, SurveyedController, describe};
+use crate::health::probe::{describe, probe_controllers};
+use crate::health::survey::{Survey, SurveyError, SurveyedController};
 
 /// The time between two searches for the leader.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(100);
@@ -84,7 +85,8 @@ impl AdminClient {
 
         let deadline = Instant::now() + self.inner.timeout;
         loop {
-            let survey = Survey::run(servers.clone(), &config, &HealthRequest::default()).await;
+            let survey =
+                probe_controllers(servers.clone(), &config, &HealthRequest::default()).await;
             let survey = survey.map_err(|error| error.to_string())?;
             if let Some(leader) = survey.leader()
                 && let Some(id) = leader.id()

@@ -19,6 +19,7 @@
 //! ```
 
 mod cluster;
+pub(crate) mod probe;
 pub(crate) mod survey;
 mod without;
 
@@ -31,7 +32,8 @@ use quorate_kafka_node::health::{HealthReport, HealthRequest};
 use quorate_runtime::ClientSecurity;
 use quorate_types::NodeId;
 
-use self::survey::{Survey, SurveyedController, describe};
+use self::probe::{describe, probe_controllers};
+use self::survey::{Survey, SurveyedController};
 use crate::client_options::ClientOptions;
 
 /// Checks the health of a cluster. The check queries every controller, so it also works without a
@@ -113,7 +115,7 @@ impl HealthCheck {
             ..Default::default()
         };
 
-        let survey = match Survey::run(self.controllers.clone(), &config, &request).await {
+        let survey = match probe_controllers(self.controllers.clone(), &config, &request).await {
             Ok(survey) => survey,
             Err(error) => {
                 let mut health = ClusterHealth::default();

@@ -1,65 +1,13 @@
-//! Asks all controllers at once what they know. It needs no leader.
-//!
-//! The named controllers are asked first, then all that they know. A controller of quorate adds a
-//! [`HealthReport`] to its response; of one of Kafka's, only DescribeQuorum and DescribeCluster are
-//! known.
+//! Judges the responses of the controllers: which one leads, who the voters are, and whether an
+//! address has the controller that it should have. The [probe](super::probe) sends the requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_client::{ClientError, Connection, ConnectionConfig, Resolver, check_one_cluster};
-use quorate_kafka_node::error_text;
-use quorate_kafka_node::health::{HealthReport, HealthRequest, VoterAddress};
+use quorate_client::{ClientError, Connection, Resolver, check_one_cluster};
+use quorate_kafka_node::health::{HealthReport, VoterAddress};
 use quorate_kafka_node::quorum_info::QuorumInfo;
-use quorate_node::bootstrap::{Answer, StatusRequest};
-use quorate_protocol::messages::{ApiKey, DescribeClusterRequest, DescribeQuorumRequest};
-use quorate_types::{Address, ErrorCode, NodeId, Uuid};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
-
-/// The time for a controller to accept the connection and respond. Dead ones must not delay the
-/// result for long.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Far more than a quorum has voters. The addresses come from the network.
-const MAX_ADDRESSES: usize = 64;
-
-impl Survey {
-    /// Asks the named controllers, and all voters, bootstrap servers and registered controllers
-    /// that they know.
-    ///
-    /// # Errors
-    /// If the named controllers belong to different clusters, and `config` does not say which one
-    /// is right.
-    pub async fn run(
-        named: Vec<String>,
-        config: &ConnectionConfig,
-        request: &HealthRequest,
-    ) -> Result<Survey, ClientError> {
-        let mut survey = Survey { named, results: BTreeMap::new() };
-
-        let mut addresses: BTreeSet<String> = survey.named.iter().cloned().collect();
-        while !addresses.is_empty() {
-            let ask = |address: String| {
-                let config = config.clone();
-                let request = request.clone();
-                async move {
-                    (address.clone(), SurveyedController::ask(address, &config, &request).await)
-                }
-            };
-            let tasks: JoinSet<_> = addresses.into_iter().map(ask).collect();
-            survey.results.extend(tasks.join_all().await);
-            check_one_cluster(survey.named_cluster_ids())?;
-            survey.reject_other_clusters();
-
-            let listed = survey.controllers().flat_map(SurveyedController::listed_addresses);
-            let new = listed.filter(|address| !survey.results.contains_key(*address));
-            addresses =
-                new.take(MAX_ADDRESSES.saturating_sub(survey.results.len())).cloned().collect();
-        }
-        Ok(survey)
-    }
-}
+use quorate_types::{Address, NodeId, Uuid};
 
 /// The reason why there is no response of a controller at an address.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -122,82 +70,6 @@ pub struct SurveyedController {
 }
 
 impl SurveyedController {
-    async fn ask(
-        address: String,
-        config: &ConnectionConfig,
-        request: &HealthRequest,
-    ) -> Result<SurveyedController, SurveyError> {
-        // A slow name server must not make a controller look dead.
-        let server: Address = address.parse().map_err(ClientError::from)?;
-        let resolved = Resolver::global().resolve(&server.host).await;
-        resolved.map_err(|error| SurveyError::Connect(error.to_string()))?;
-
-        let timeout = RESPONSE_TIMEOUT.min(config.request_timeout);
-        let timed_out = |_| SurveyError::TimedOut(timeout);
-        let started_at = Instant::now();
-        let opening = timeout_at(started_at + timeout, Connection::open(&address, config));
-        let connection = opening.await.map_err(timed_out)??;
-
-        let progress = connection.progress().clone();
-        let asking = async {
-            if connection.versions(ApiKey::Metadata).is_some() {
-                return Err(SurveyError::Broker);
-            }
-
-            let (quorum, report) = match describe(&connection, request).await {
-                Err(SurveyError::Closed) if is_bootstrapping(&address, config).await => {
-                    return Err(SurveyError::Bootstrapping);
-                }
-                result => result?,
-            };
-            let mut controller = SurveyedController {
-                connection,
-                quorum,
-                report,
-                cluster_id: None,
-                voters: BTreeMap::new(),
-            };
-            controller.find_voters().await?;
-            Ok(controller)
-        };
-        progress.timeout(started_at, timeout, asking).await.map_err(timed_out)?
-    }
-
-    async fn find_voters(&mut self) -> Result<(), SurveyError> {
-        if let Some(report) = &self.report {
-            self.cluster_id = Some(report.cluster_id.clone());
-            self.voters = report
-                .voters
-                .iter()
-                .map(|voter| (NodeId(voter.id), voter.address.clone()))
-                .collect();
-            return Ok(());
-        }
-
-        // Only a leader of Kafka's lists the voters. The registered controllers include removed
-        // ones.
-        let endpoint_type = DescribeClusterRequest::CONTROLLERS;
-        let request = DescribeClusterRequest { endpoint_type, ..Default::default() };
-        let cluster = self.connection.send(&request).await?;
-        let ids: Vec<i32> = match self.quorum.is_from_leader() {
-            true => {
-                self.quorum.partition.current_voters.iter().map(|voter| voter.replica_id).collect()
-            }
-            false => vec![cluster.controller_id],
-        };
-
-        for id in ids.into_iter().filter_map(NodeId::from_wire) {
-            let registered = cluster.brokers.iter().find(|node| node.broker_id == id.0);
-            let registered = registered.and_then(|node| {
-                Some(Address::new(node.host.clone(), u16::try_from(node.port).ok()?))
-            });
-            let address = registered.or_else(|| self.quorum.only_address(id));
-            self.voters.insert(id, address.map(|address| address.to_string()));
-        }
-        self.cluster_id = Some(cluster.cluster_id).filter(|id| !id.is_empty());
-        Ok(())
-    }
-
     /// The addresses of the voters and of the other controllers that it knows.
     fn listed_addresses(&self) -> impl Iterator<Item = &String> {
         let known = self.report.iter().flat_map(|report| &report.known_controllers);
@@ -249,42 +121,6 @@ impl SurveyedController {
     }
 }
 
-/// Whether the controller at an address has no cluster yet. It closes the connection after any
-/// request but ApiVersions.
-async fn is_bootstrapping(address: &str, config: &ConnectionConfig) -> bool {
-    let Ok(connection) = Connection::open(address, config).await else {
-        return false;
-    };
-    let Ok(response) =
-        connection.send(&StatusRequest { is_confirmation: false }.to_request()).await
-    else {
-        return false;
-    };
-    matches!(Answer::from_response(&response), Answer::Status(status) if status.bootstrap().is_none())
-}
-
-/// Sends DescribeQuorum with a health request. The response of a controller that does not lead is
-/// no error.
-pub async fn describe(
-    connection: &Connection,
-    health: &HealthRequest,
-) -> Result<(QuorumInfo, Option<HealthReport>), SurveyError> {
-    let mut request = DescribeQuorumRequest::for_metadata_log();
-    health.add_to_request(&mut request);
-    let response = connection.send(&request).await?;
-
-    if response.error_code == ErrorCode::ClusterAuthorizationFailed {
-        return Err(SurveyError::Denied);
-    }
-    if response.error_code != ErrorCode::None {
-        return Err(SurveyError::Refused(error_text(response.error_code, &response.error_message)));
-    }
-    let report = HealthReport::from_response(&response);
-    let quorum =
-        QuorumInfo::new(response).map_err(|error| SurveyError::Refused(error.to_string()))?;
-    Ok((quorum, report))
-}
-
 /// The responses of all controllers.
 pub struct Survey {
     named: Vec<String>,
@@ -292,6 +128,27 @@ pub struct Survey {
 }
 
 impl Survey {
+    pub(super) fn new(named: Vec<String>) -> Survey {
+        Survey { named, results: BTreeMap::new() }
+    }
+
+    /// Fails if the named controllers belong to different clusters.
+    pub(super) fn add_results(
+        &mut self,
+        results: Vec<(String, Result<SurveyedController, SurveyError>)>,
+    ) -> Result<(), ClientError> {
+        self.results.extend(results);
+        check_one_cluster(self.named_cluster_ids())?;
+        self.reject_other_clusters();
+        Ok(())
+    }
+
+    /// The addresses that the controllers know, and that have no result yet.
+    pub(super) fn unasked_addresses(&self) -> impl Iterator<Item = &String> {
+        let listed = self.controllers().flat_map(SurveyedController::listed_addresses);
+        listed.filter(|address| !self.results.contains_key(*address))
+    }
+
     /// The controllers that have responded, the named ones first. One with two addresses may appear
     /// twice.
     pub fn controllers(&self) -> impl Iterator<Item = &SurveyedController> {

@@ -13,7 +13,8 @@ use quorate_types::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::ClusterHealth;
-use super::survey::{Survey, SurveyError, SurveyedController, describe};
+use super::probe::describe;
+use super::survey::{Survey, SurveyError, SurveyedController};
 
 /// The pause between two requests for the state of the voters.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -22,6 +22,7 @@ mod observer;
 #[cfg(target_os = "linux")]
 mod open_access;
 mod operations;
+mod recovery;
 mod router_permission;
 mod routes;
 mod shard_status;

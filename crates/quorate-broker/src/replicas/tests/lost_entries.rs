@@ -154,8 +154,8 @@ fn a_log_is_not_reported_if_it_fails_or_its_epoch_changes_during_the_job() {
         let mut test = TestReplicas::new();
         let mut response = BrokerHeartbeatResponse::default();
         LogReportsResponse::default().add_to(&mut response.unknown_tags);
-        test.replicas.log_reporter.add_to_heartbeat(RequestNumber(0), &mut Default::default());
-        test.replicas.log_reporter.on_response(RequestNumber(0), &response);
+        test.replicas.log_reporter().add_to_heartbeat(RequestNumber(0), &mut Default::default());
+        test.replicas.log_reporter().on_response(RequestNumber(0), &response);
 
         test.log.add_topic(1, "t").add_partition(1, 0, &[1], &[]);
         test.apply_metadata();
@@ -164,11 +164,11 @@ fn a_log_is_not_reported_if_it_fails_or_its_epoch_changes_during_the_job() {
         test.log.change_partition(1, 0, &[], has_new_epoch.then_some(-1));
         test.apply_metadata();
         test.finish_job(job);
-        assert_eq!(test.replicas.log_reporter.has_unsent_reports(), !fails && !has_new_epoch);
+        assert_eq!(test.replicas.has_unsent_log_reports(), !fails && !has_new_epoch);
 
         test.log.remove_topic(1);
         test.publish();
-        assert!(!test.replicas.log_reporter.has_unsent_reports());
+        assert!(!test.replicas.has_unsent_log_reports());
     }
 }
 
@@ -202,7 +202,7 @@ fn logs_are_reported_only_after_the_response_to_the_latest_heartbeat_of_this_reg
     let mut response = BrokerHeartbeatResponse::default();
     LogReportsResponse::default().add_to(&mut response.unknown_tags);
 
-    let reporter = &mut test.replicas.log_reporter;
+    let reporter = test.replicas.log_reporter();
     reporter.add_to_heartbeat(RequestNumber(0), &mut Default::default());
     reporter.add_to_heartbeat(RequestNumber(1), &mut Default::default());
     assert!(!reporter.on_response(RequestNumber(0), &response));
@@ -210,7 +210,7 @@ fn logs_are_reported_only_after_the_response_to_the_latest_heartbeat_of_this_reg
 
     for (epoch, is_due) in [(test.log.broker_epoch(1), true), (99, false)] {
         test.replicas.on_registered(BrokerEpoch(epoch));
-        assert_eq!(test.replicas.log_reporter.has_unsent_reports(), is_due);
+        assert_eq!(test.replicas.has_unsent_log_reports(), is_due);
     }
 }
 

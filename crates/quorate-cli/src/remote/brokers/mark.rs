@@ -98,7 +98,7 @@ fn is_moved_by_repair(image: &MetadataImage, id: NodeId, mark: BrokerMark) -> bo
     mark == BrokerMark::Drain
         && settings.replace_after.is_some()
         && !settings.is_paused
-        && image.worker(id).is_none()
+        && !image.is_worker(id)
 }
 
 /// Fails if the active controller says that the drain cannot go on without an operator.
@@ -126,7 +126,7 @@ fn announce_mark(
     id: NodeId,
     mark: BrokerMark,
 ) -> anyhow::Result<()> {
-    let is_worker = image.worker(id).is_some();
+    let is_worker = image.is_worker(id);
     let moves_replicas =
         !is_worker && mark == BrokerMark::Drain && image.drain_progress(id).replicas > 0;
     if moves_replicas {
@@ -216,7 +216,7 @@ fn awaited_work(
     id: NodeId,
     mark: BrokerMark,
 ) -> Option<String> {
-    if image.worker(id).is_some() {
+    if image.is_worker(id) {
         return awaited_step(image, plugins, id);
     }
 
@@ -282,7 +282,7 @@ fn progress_line(
     let leaders = progress.leaders;
     let moving = progress.moving;
     let is_done = progress.is_done(mark);
-    let mut line = match (image.worker(id).is_some(), mark, is_done) {
+    let mut line = match (image.is_worker(id), mark, is_done) {
         (true, _, true) => format!("worker {id} has no shards, and may stop"),
         (true, _, false) => format!("worker {id} has {replicas} shards; {moving} are moving"),
         (false, BrokerMark::Demote, true) => format!("broker {id} leads no partition"),

@@ -4,6 +4,7 @@
 //! the records. If the command is interrupted in between, it can be repeated.
 
 use anyhow::bail;
+use quorate::metadata::__private::Durability;
 use quorate::metadata::MetadataImage;
 use quorate::protocol::messages::AlterPartitionReassignmentsRequest;
 use quorate::protocol::messages::alter_partition_reassignments::{
@@ -11,7 +12,6 @@ use quorate::protocol::messages::alter_partition_reassignments::{
 };
 use quorate::protocol::messages::describe_offline_partitions::{OfflinePartition, OfflineReplica};
 use quorate::types::NodeId;
-use quorate_config::MIN_INSYNC_REPLICAS;
 
 use crate::remote::rebalance::join_ids;
 use crate::remote::{ClientArgs, check_error};
@@ -43,7 +43,7 @@ pub fn check(
     let image = client.read_metadata()?;
     for (index, id) in brokers.iter().enumerate() {
         let broker = image.broker(NodeId(*id));
-        if !broker.is_some_and(|broker| broker.is_active() && broker.worker.is_none()) {
+        if !broker.is_some_and(|broker| broker.is_active() && broker.holds_replicas()) {
             bail!("--empty-on: {id} is not an active broker. Nothing was changed");
         }
         if brokers[..index].contains(id) {
@@ -56,7 +56,7 @@ pub fn check(
     let topic = image.topics().by_name(&partition.topic);
     if partition.index == 0
         && topic.is_some_and(|topic| topic.partition_count() > 1)
-        && let Some(min_isr) = configured_min_isr(&image, &partition.topic)
+        && let Some(min_isr) = Durability::new(&image).min_isr(Some(&partition.topic))
         && brokers.len() < min_isr.min(unregistered.len())
     {
         bail!(
@@ -82,13 +82,6 @@ pub fn check(
         );
     }
     Ok(warning)
-}
-
-/// With eligible leader replicas, the metadata always has a default for the cluster.
-fn configured_min_isr(image: &MetadataImage, topic: &str) -> Option<usize> {
-    let configs = image.configs();
-    let own = configs.topic_config(topic, MIN_INSYNC_REPLICAS);
-    own.or_else(|| configs.cluster_config(MIN_INSYNC_REPLICAS))?.trim().parse().ok()
 }
 
 /// Completes the reassignment after the election, if it has only one new broker. A reassignment

@@ -1,4 +1,5 @@
-//! Runs a plan in batches.
+//! Runs a plan in batches. This module decides on the steps, [`requests`](super::requests) sends
+//! them, and [`progress`](super::progress) prints them.
 //!
 //! 1. Cancel the reassignments that the plan replaces, and print each. A reassignment that cannot
 //!    be cancelled without harm gets its new target in step 4 instead.
@@ -18,44 +19,28 @@
 //!
 //! The state is in the cluster only. A new run plans the rest.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use quorate::protocol::messages::alter_partition_reassignments::{
-    ReassignablePartition, ReassignableTopic,
-};
-use quorate::protocol::messages::alter_replica_log_dirs::{
-    AlterReplicaLogDir, AlterReplicaLogDirTopic,
-};
-use quorate::protocol::messages::elect_leaders::TopicPartitions;
-use quorate::protocol::messages::metadata::{MetadataRequestTopic, MetadataResponsePartition};
-use quorate::protocol::messages::{
-    AlterPartitionReassignmentsRequest, AlterReplicaLogDirsRequest, ElectLeadersRequest,
-    ElectLeadersResponse, MetadataRequest,
-};
-use quorate::types::{ErrorCode, NodeId};
 
-use super::super::{ClientArgs, error_text};
-use super::cluster::{ClusterLayout, Partition, send_to_controller};
+use super::super::ClientArgs;
+use super::cluster::{ClusterLayout, Partition};
 use super::plan::RebalancePlan;
-use super::progress::CopyProgress;
-use super::report::{cancellation_text, format_bytes, name_partitions};
+use super::progress::{
+    CopyProgress, PartitionProblems, print_cancellation, print_throttle,
+    print_wait_for_earlier_moves,
+};
+use super::report::name_partitions;
+use super::requests::{PartitionRequests, Refusals};
 use super::throttle::{ReplicationThrottle, ThrottledReplicas};
 use super::volumes::Volumes;
 use super::wait::MoveWait;
-use crate::output;
+use crate::output::ErrorLines;
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How many partitions one request elects leaders for. Kafka rejects requests that lead to more
-/// than 10,000 records.
-const ELECTIONS_PER_REQUEST: usize = 1000;
-
 const LIMITS_ARE_SET: &str = "replication limits may still be set; run this command again to continue, which removes them in the end";
-
-/// The reason for each partition whose reassignment has not changed.
-type Refusals = BTreeMap<usize, String>;
 
 pub struct PlanExecution<'a> {
     pub client: &'a ClientArgs,
@@ -103,20 +88,24 @@ impl PlanExecution<'_> {
         }
     }
 
+    pub fn requests(&self) -> PartitionRequests<'_> {
+        PartitionRequests { client: self.client, cluster: self.cluster }
+    }
+
     fn may_be_moving(&self) -> bool {
         let RebalancePlan { changed_partitions, moving_partitions, background_partitions, .. } =
             self.plan;
         let mut planned =
             changed_partitions.iter().chain(moving_partitions).chain(background_partitions);
-        self.read_reassigning().map_or(true, |moving| planned.any(|at| moving.contains(at)))
+        self.requests()
+            .read_reassigning()
+            .map_or(true, |moving| planned.any(|at| moving.contains(at)))
     }
 
     fn cancel_replaced_reassignments(&self) -> anyhow::Result<()> {
         let planned: Vec<usize> = self.plan.cancelled_reassignments.keys().copied().collect();
-        let kept = self.cancel_reassignments(&planned, |at| {
-            let text = cancellation_text(self.cluster, self.plan, at);
-            output::print_progress(format_args!("cancelled {text}"));
-        })?;
+        let kept = self
+            .cancel_reassignments(&planned, |at| print_cancellation(self.cluster, self.plan, at))?;
 
         // The rest of the plan assumes the cancellations.
         if let Some(reason) = kept.values().next() {
@@ -142,7 +131,7 @@ impl PlanExecution<'_> {
             // A copy may have caught up, or a leader may have died, since the plan was made. With
             // unclean elections, the controller would then delete even the last copy.
             let mut reassignments = self.cluster.read_reassignments(self.client)?;
-            let mut current = self.read_partitions(batch)?;
+            let mut current = self.requests().read_partitions(batch)?;
 
             let mut harmless = Vec::new();
             for at in batch {
@@ -163,7 +152,7 @@ impl PlanExecution<'_> {
                     kept.insert(*at, "a cancellation could now delete a needed copy".to_owned());
                 }
             }
-            kept.extend(self.alter_reassignments(&harmless, |_| None, &on_cancelled)?);
+            kept.extend(self.requests().alter_reassignments(&harmless, |_| None, &on_cancelled)?);
         }
         Ok(kept)
     }
@@ -172,7 +161,7 @@ impl PlanExecution<'_> {
     fn check_refusals(&self, refusals: &Refusals) -> anyhow::Result<()> {
         let Some(reason) = refusals.values().next() else { return Ok(()) };
         let names: Vec<_> = refusals.keys().map(|at| self.cluster.partition_name(*at)).collect();
-        bail!(output::ErrorLines(vec![
+        bail!(ErrorLines(vec![
             format!("the controller refuses to reassign {}: {reason}", name_partitions(&names)),
             "No further move begins. If the reason is a placement rule, run this command with --controllers, and \
              from a binary that has the controller's placer."
@@ -212,14 +201,10 @@ impl PlanExecution<'_> {
         if let Some(throttle) = &mut throttle {
             throttle.set_throttled_replicas(&self.replicas_to_throttle(moving))?;
             throttle.set_rates()?;
-            output::print_progress(format_args!(
-                "each broker copies at most {} per second; if this run is interrupted, run the command again to \
-                 remove the limit",
-                format_bytes(throttle.rate())
-            ));
+            print_throttle(throttle.rate());
         }
         if !moving.is_empty() {
-            output::print_progress("waiting for reassignments in progress");
+            print_wait_for_earlier_moves();
             MoveWait::new(self, moving).run(&mut progress)?;
             progress.complete_batch(moving.len(), self.bytes_to_copy(moving));
         }
@@ -229,12 +214,12 @@ impl PlanExecution<'_> {
             let mut problems = PartitionProblems::default();
             let result =
                 self.move_batch(batch, throttle.as_deref_mut(), &mut progress, &mut problems);
-            is_complete &= problems.0.is_empty();
+            is_complete &= problems.is_empty();
             problems.print_problems();
             result?;
             progress.complete_batch(batch.len(), self.bytes_to_copy(batch));
         }
-        self.elect_leaders(&self.plan.without_preferred_leader)?;
+        self.requests().elect_leaders(&self.plan.without_preferred_leader)?.print_problems();
         if is_complete {
             progress.print_done();
         }
@@ -272,7 +257,7 @@ impl PlanExecution<'_> {
         if let Some(throttle) = throttle {
             throttle.set_throttled_replicas(&self.replicas_to_throttle(&batch))?;
         }
-        self.alter_replica_log_dirs(&batch, problems)?;
+        self.requests().alter_replica_log_dirs(self.plan, &batch, problems)?;
         let refusals = self.reassign_partitions(&batch)?;
         batch.retain(|at| !refusals.contains_key(at));
         if batch.iter().copied().any(is_blocked) {
@@ -290,7 +275,7 @@ impl PlanExecution<'_> {
         let is_avoided =
             |id: &i32| self.cluster.mark(*id).is_some() || self.cluster.is_ejected(*id);
         moved.retain(|at| !self.plan.replicas[*at].first().is_some_and(is_avoided));
-        self.elect_leaders(&moved)?;
+        self.requests().elect_leaders(&moved)?.print_problems();
         self.check_refusals(&refusals)
     }
 
@@ -317,7 +302,7 @@ impl PlanExecution<'_> {
             problems.add_problem(problem, self.cluster.partition_name(*at));
         }
         let old_target = |at: usize| Some(self.cluster.partitions[at].replicas.clone());
-        self.check_refusals(&self.alter_reassignments(&endless, old_target, |_| {})?)
+        self.check_refusals(&self.requests().alter_reassignments(&endless, old_target, |_| {})?)
     }
 
     /// The number of bytes to copy to other brokers.
@@ -329,28 +314,6 @@ impl PlanExecution<'_> {
         copied.fold(0, u64::saturating_add)
     }
 
-    /// The partitions by the names of their topics.
-    pub fn group_by_topic(
-        &self,
-        partitions: impl Iterator<Item = usize>,
-    ) -> BTreeMap<String, Vec<usize>> {
-        let mut topics: BTreeMap<String, Vec<usize>> = BTreeMap::new();
-        for at in partitions {
-            let name = &self.cluster.topics[self.cluster.partitions[at].topic];
-            topics.entry(name.clone()).or_default().push(at);
-        }
-        topics
-    }
-
-    pub fn partition_indices(&self, partitions: &[usize]) -> Vec<i32> {
-        partitions.iter().map(|at| self.cluster.partitions[*at].index).collect()
-    }
-
-    /// The partitions that are being reassigned now.
-    pub fn read_reassigning(&self) -> anyhow::Result<BTreeSet<usize>> {
-        Ok(self.cluster.read_reassignments(self.client)?.into_keys().collect())
-    }
-
     /// Returns the partitions that have the expected replicas and no unexpected reassignment, and
     /// the others. Deleted partitions are in neither list.
     fn check_replicas(
@@ -359,7 +322,7 @@ impl PlanExecution<'_> {
         may_be_reassigning: impl Fn(usize) -> bool,
         is_expected: impl Fn(usize, &[i32]) -> bool,
     ) -> anyhow::Result<[Vec<usize>; 2]> {
-        let reassigning = self.read_reassigning()?;
+        let reassigning = self.requests().read_reassigning()?;
         let (mut others, mut open): (Vec<usize>, Vec<usize>) =
             batch.iter().partition(|at| reassigning.contains(at) && !may_be_reassigning(**at));
         let mut expected = Vec::new();
@@ -368,7 +331,7 @@ impl PlanExecution<'_> {
         // after a while.
         let until = Instant::now() + self.client.timeout();
         while !open.is_empty() {
-            let current = self.read_partitions(&open)?;
+            let current = self.requests().read_partitions(&open)?;
             open.retain(|at| current.contains_key(at));
             expected.extend(open.extract_if(.., |at| is_expected(*at, &current[at].replica_nodes)));
             if open.is_empty() || Instant::now() > until {
@@ -380,257 +343,16 @@ impl PlanExecution<'_> {
         Ok([expected, others])
     }
 
-    /// The current replicas and ISRs of the existing partitions of the same topics.
-    pub fn read_partitions(
-        &self,
-        partitions: &[usize],
-    ) -> anyhow::Result<BTreeMap<usize, MetadataResponsePartition>> {
-        if self.client.uses_controllers() {
-            return self.read_partitions_from_controllers(partitions);
-        }
-
-        let topics = self
-            .group_by_topic(partitions.iter().copied())
-            .into_keys()
-            .map(|name| MetadataRequestTopic { name: Some(name), ..Default::default() });
-        let request = MetadataRequest {
-            topics: Some(topics.collect()),
-            allow_auto_topic_creation: false,
-            ..Default::default()
-        };
-
-        let mut current = BTreeMap::new();
-        for topic in self.client.send_with_retries(&request, |_| ErrorCode::None)?.topics {
-            let name = topic.name.unwrap_or_default();
-            match topic.error_code {
-                ErrorCode::None => {}
-                ErrorCode::UnknownTopicOrPartition => {
-                    output::print_error(format_args!("{name} no longer exists"));
-                }
-                code => bail!("topic {name}: {code}"),
-            }
-            for partition in topic.partitions {
-                if let Some(at) = self.cluster.partition_position(&name, partition.partition_index)
-                {
-                    current.insert(at, partition);
-                }
-            }
-        }
-        Ok(current)
-    }
-
-    /// Controllers do not serve Metadata, so this reads their log.
-    fn read_partitions_from_controllers(
-        &self,
-        partitions: &[usize],
-    ) -> anyhow::Result<BTreeMap<usize, MetadataResponsePartition>> {
-        let image = self.client.read_metadata()?;
-
-        let mut current = BTreeMap::new();
-        for name in self.group_by_topic(partitions.iter().copied()).into_keys() {
-            let Some(topic) = image.topics().by_name(&name) else {
-                output::print_error(format_args!("{name} no longer exists"));
-                continue;
-            };
-            for (index, partition) in topic.partitions() {
-                let Some(at) = self.cluster.partition_position(&name, index) else { continue };
-                let state = MetadataResponsePartition {
-                    leader_id: NodeId::to_wire(partition.leader),
-                    replica_nodes: partition.replicas.iter().map(|id| id.0).collect(),
-                    isr_nodes: partition.isr.iter().map(|id| id.0).collect(),
-                    ..Default::default()
-                };
-                current.insert(at, state);
-            }
-        }
-        Ok(current)
-    }
-
-    /// Moves replicas to other directories of their broker, and tells brokers where to create new
-    /// ones.
-    fn alter_replica_log_dirs(
-        &self,
-        batch: &[usize],
-        problems: &mut PartitionProblems,
-    ) -> anyhow::Result<()> {
-        let mut chosen: BTreeMap<(i32, usize), Vec<usize>> = BTreeMap::new();
-        for at in batch {
-            for directory in self.plan.directories_of(*at) {
-                chosen.entry(directory).or_default().push(*at);
-            }
-        }
-
-        for ((id, directory), partitions) in chosen {
-            let broker = &self.cluster.brokers[&id];
-            let topics = self.group_by_topic(partitions.into_iter()).into_iter().map(
-                |(name, partitions)| AlterReplicaLogDirTopic {
-                    name,
-                    partitions: self.partition_indices(&partitions),
-                    ..Default::default()
-                },
-            );
-            let request = AlterReplicaLogDirsRequest {
-                dirs: vec![AlterReplicaLogDir {
-                    path: broker.directories[directory].path.clone(),
-                    topics: topics.collect(),
-                    ..Default::default()
-                }],
-                ..Default::default()
-            };
-
-            let response = self.client.send_to_broker(id, &request)?;
-            for topic in response.results {
-                for partition in topic.partitions {
-                    // A broker returns ReplicaNotAvailable for a future replica, and remembers the
-                    // directory.
-                    let expected = [ErrorCode::None, ErrorCode::ReplicaNotAvailable];
-                    if !expected.contains(&partition.error_code) {
-                        problems.add_problem(
-                            format!(
-                                "its directory on broker {id} is not changed: {}",
-                                partition.error_code
-                            ),
-                            format!("{}-{}", topic.topic_name, partition.partition_index),
-                        );
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
-
     fn reassign_partitions(&self, batch: &[usize]) -> anyhow::Result<Refusals> {
         let is_changed = |at: &usize| {
             self.cluster.partitions[*at].replicas != self.plan.replicas[*at]
                 || self.plan.cancelled_reassignments.contains_key(at)
         };
         let changed: Vec<usize> = batch.iter().copied().filter(is_changed).collect();
-        self.alter_reassignments(&changed, |at| Some(self.plan.replicas[at].clone()), |_| {})
-    }
-
-    /// Reassigns partitions, or cancels their reassignments if they get no replicas. Calls
-    /// `on_success` for each partition that has changed, also if another one is refused.
-    fn alter_reassignments(
-        &self,
-        partitions: &[usize],
-        replicas: impl Fn(usize) -> Option<Vec<i32>>,
-        on_success: impl Fn(usize),
-    ) -> anyhow::Result<Refusals> {
-        if partitions.is_empty() {
-            return Ok(Refusals::new());
-        }
-        let partition = |at: usize| ReassignablePartition {
-            partition_index: self.cluster.partitions[at].index,
-            replicas: replicas(at),
-            ..Default::default()
-        };
-        let topics = self.group_by_topic(partitions.iter().copied()).into_iter().map(
-            |(name, partitions)| ReassignableTopic {
-                name,
-                partitions: partitions.into_iter().map(partition).collect(),
-                ..Default::default()
-            },
-        );
-        let request = AlterPartitionReassignmentsRequest {
-            timeout_ms: self.client.timeout_ms(),
-            topics: topics.collect(),
-            ..Default::default()
-        };
-        let response = send_to_controller(self.client, &request, |response| response.error_code)?;
-        if response.error_code != ErrorCode::None {
-            bail!(
-                "cannot reassign partitions: {}",
-                error_text(response.error_code, &response.error_message)
-            );
-        }
-
-        let mut refusals = Refusals::new();
-        for topic in response.responses {
-            for partition in topic.partitions {
-                let index = partition.partition_index;
-                let Some(at) = self.cluster.partition_position(&topic.name, index) else {
-                    continue;
-                };
-                match partition.error_code {
-                    ErrorCode::None => on_success(at),
-                    // The next check of the replicas shows what has happened.
-                    ErrorCode::UnknownTopicOrPartition | ErrorCode::NoReassignmentInProgress => {}
-                    code => {
-                        refusals.insert(at, error_text(code, &partition.error_message));
-                    }
-                }
-            }
-        }
-        Ok(refusals)
-    }
-
-    fn elect_leaders(&self, partitions: &[usize]) -> anyhow::Result<()> {
-        let mut batches = partitions.chunks(ELECTIONS_PER_REQUEST);
-        batches.try_for_each(|batch| self.elect_leaders_in_batch(batch))
-    }
-
-    fn elect_leaders_in_batch(&self, batch: &[usize]) -> anyhow::Result<()> {
-        let topics =
-            self.group_by_topic(batch.iter().copied()).into_iter().map(|(topic, partitions)| {
-                TopicPartitions {
-                    topic,
-                    partitions: self.partition_indices(&partitions),
-                    ..Default::default()
-                }
-            });
-        let request = ElectLeadersRequest {
-            topic_partitions: Some(topics.collect()),
-            timeout_ms: self.client.timeout_ms(),
-            ..Default::default()
-        };
-
-        let response = send_to_controller(self.client, &request, election_error)?;
-        let mut problems = PartitionProblems::default();
-        for topic in response.replica_election_results {
-            for partition in topic.partition_result {
-                if !matches!(
-                    partition.error_code,
-                    ErrorCode::None
-                        | ErrorCode::ElectionNotNeeded
-                        | ErrorCode::UnknownTopicOrPartition
-                ) {
-                    let error = error_text(partition.error_code, &partition.error_message);
-                    problems.add_problem(
-                        format!("its preferred leader is not elected: {error}"),
-                        format!("{}-{}", topic.topic, partition.partition_id),
-                    );
-                }
-            }
-        }
-        problems.print_problems();
-        Ok(())
-    }
-}
-
-/// The error of a whole request. With ZooKeeper, a broker that is not the controller says so for
-/// each partition.
-fn election_error(response: &ElectLeadersResponse) -> ErrorCode {
-    let mut results =
-        response.replica_election_results.iter().flat_map(|topic| &topic.partition_result);
-    if results.any(|result| result.error_code == ErrorCode::NotController) {
-        return ErrorCode::NotController;
-    }
-    response.error_code
-}
-
-/// The partitions that have a problem, by its description. There may be thousands, so only one of
-/// them is printed.
-#[derive(Default)]
-struct PartitionProblems(BTreeMap<String, Vec<String>>);
-
-impl PartitionProblems {
-    fn add_problem(&mut self, problem: impl Into<String>, partition: String) {
-        self.0.entry(problem.into()).or_default().push(partition);
-    }
-
-    fn print_problems(self) {
-        for (problem, partitions) in self.0 {
-            output::print_error(format_args!("{}: {problem}", name_partitions(&partitions)));
-        }
+        self.requests().alter_reassignments(
+            &changed,
+            |at| Some(self.plan.replicas[at].clone()),
+            |_| {},
+        )
     }
 }

@@ -14,6 +14,7 @@
 //!
 //! [`continuous`] repeats these steps, and [`decision`] says when. It cancels moves that [`stall`].
 
+mod batch_reader;
 mod cluster;
 mod continuous;
 mod decision;
@@ -22,6 +23,7 @@ mod plan;
 mod progress;
 mod removal;
 mod report;
+mod requests;
 mod source;
 mod stall;
 #[cfg(test)]

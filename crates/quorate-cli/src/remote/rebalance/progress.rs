@@ -1,10 +1,11 @@
-//! Prints how far a plan has got.
+//! Prints how far a plan has got, and what holds it up.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::plan::join_ids;
-use super::report::format_bytes;
+use super::cluster::ClusterLayout;
+use super::plan::{RebalancePlan, join_ids};
+use super::report::{cancellation_text, format_bytes, name_partitions};
 use super::stall::PendingCopies;
 use crate::output;
 
@@ -123,8 +124,67 @@ impl CopyProgress {
 }
 
 /// What to do about a broker that cannot complete its new replicas.
-pub fn advice_to_remove(id: i32) -> String {
+fn advice_to_remove(id: i32) -> String {
     format!(
         "stop this command, and run it again with {id} among --remove-brokers and not among --add-brokers"
     )
+}
+
+/// The partitions that have a problem, by its description. There may be thousands, so only one of
+/// them is printed.
+#[derive(Default)]
+pub struct PartitionProblems(BTreeMap<String, Vec<String>>);
+
+impl PartitionProblems {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn add_problem(&mut self, problem: impl Into<String>, partition: String) {
+        self.0.entry(problem.into()).or_default().push(partition);
+    }
+
+    pub fn print_problems(self) {
+        for (problem, partitions) in self.0 {
+            output::print_error(format_args!("{}: {problem}", name_partitions(&partitions)));
+        }
+    }
+}
+
+pub fn print_cancellation(cluster: &ClusterLayout, plan: &RebalancePlan, partition: usize) {
+    output::print_progress(format_args!(
+        "cancelled {}",
+        cancellation_text(cluster, plan, partition)
+    ));
+}
+
+pub fn print_throttle(rate: u64) {
+    output::print_progress(format_args!(
+        "each broker copies at most {} per second; if this run is interrupted, run the command again to \
+         remove the limit",
+        format_bytes(rate)
+    ));
+}
+
+pub fn print_wait_for_earlier_moves() {
+    output::print_progress("waiting for reassignments in progress");
+}
+
+pub fn print_deleted_topic(name: &str) {
+    output::print_error(format_args!("{name} no longer exists"));
+}
+
+/// `removable` is a broker that the operator could take out of the plan to end the wait.
+pub fn print_failed_poll(error: &anyhow::Error, removable: Option<i32>) {
+    let advice = removable.map(|id| format!(". Start the broker, or {}", advice_to_remove(id)));
+    let error = output::error_with_causes(error);
+    output::print_error(format_args!("still waiting: {error}{}", advice.unwrap_or_default()));
+}
+
+pub fn print_idle_broker(id: i32, idle_time: Duration, limit: Duration) {
+    output::print_progress(format_args!(
+        "broker {id} has copied nothing for {} s; the moves to it are cancelled after {} s",
+        idle_time.as_secs(),
+        limit.as_secs()
+    ));
 }

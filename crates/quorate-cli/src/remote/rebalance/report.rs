@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytesize::ByteSize;
+use quorate::metadata::__private::Durability;
 use quorate::metadata::MetadataImage;
 use quorate::placement::rebalance::Measure;
 use serde::Serialize;
@@ -190,12 +191,8 @@ pub fn single_replica_note<'a>(
     image: Option<&MetadataImage>,
     partitions: impl Iterator<Item = (&'a str, i32)>,
 ) -> Option<String> {
-    const KEY: &str = "min.insync.replicas";
-    let has_minimum_of_one = |topic: &str| {
-        let configs = image.map(MetadataImage::configs);
-        let stored = configs.and_then(|it| it.topic_config(topic, KEY).or(it.cluster_config(KEY)));
-        stored.is_some_and(|value| value.trim() == "1")
-    };
+    let has_minimum_of_one =
+        |topic| image.and_then(|image| Durability::new(image).min_isr(Some(topic))) == Some(1);
 
     let may_have_kafka =
         image.is_none_or(|image| image.brokers().any(|broker| !broker.endpoints.is_empty()));
@@ -204,7 +201,7 @@ pub fn single_replica_note<'a>(
     (!names.is_empty()).then(|| {
         format!(
             "While its only replica moves, a partition with a minimum ISR above 1 refuses writes with acks=all on Kafka's brokers: {}. To \
-             avoid that, first run `quorate configs --topic NAME --set {KEY}=1`.",
+             avoid that, first run `quorate configs --topic NAME --set min.insync.replicas=1`.",
             name_partitions(&names)
         )
     })

@@ -120,7 +120,7 @@ impl ClusterLayout {
     /// The brokers and replicas in the metadata of the controllers, without directories and sizes.
     pub fn from_image(image: &MetadataImage) -> ClusterLayout {
         let mut cluster = ClusterLayout { image: Some(image.clone()), ..Default::default() };
-        for broker in image.brokers().filter(|broker| broker.worker.is_none()) {
+        for broker in image.data_brokers() {
             if broker.fenced {
                 cluster.fenced_brokers.insert(broker.id.0);
             } else {
@@ -175,8 +175,8 @@ impl ClusterLayout {
         self.image.as_ref().is_some_and(|image| {
             let broker = image.broker(NodeId(id));
             image.balancer_settings().is_rebalancing()
-                && self.mark(id).is_none()
-                && broker.is_some_and(|broker| broker.is_active() && broker.is_placeable())
+                && image.may_receive_replicas(NodeId(id))
+                && broker.is_some_and(|broker| broker.is_active())
         })
     }
 
@@ -211,7 +211,7 @@ pub fn has_kafka_brokers(image: &MetadataImage) -> bool {
 
 /// The registered brokers that store replicas and have a Kafka listener.
 pub fn kafka_brokers(image: &MetadataImage) -> impl Iterator<Item = &BrokerRegistration> {
-    image.brokers().filter(|broker| broker.worker.is_none() && !broker.endpoints.is_empty())
+    image.data_brokers().filter(|broker| !broker.endpoints.is_empty())
 }
 
 /// A broker or worker as a placer sees it.

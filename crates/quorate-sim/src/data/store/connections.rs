@@ -95,7 +95,7 @@ impl DataSimulation<Store> {
 
         let frames = &mut connection.frames[direction as usize];
         let is_in_transit = |frame: &Frame| {
-            self.slow_follower.is_some_and(|(slow, bytes)| {
+            self.faults.slow_follower.is_some_and(|(slow, bytes)| {
                 let pauses = frame.bytes.len().div_ceil(bytes.max(MIN_SLOW_BYTES));
                 let arrives_at = frame.sent_at + SLOW_FETCH_PAUSE * pauses as u32;
                 slow == to && to == follower && self.nodes.now < arrives_at
@@ -191,7 +191,7 @@ impl DataSimulation<Store> {
 
         let now = self.nodes.now;
         let can_reach = self.can_reach(follower, leader);
-        let is_reset = self.has_faults && self.nodes.rng.one_in(200);
+        let is_reset = self.faults.are_active && self.nodes.rng.one_in(200);
         let is_broken = if can_reach { !is_at_leader } else { now.since(last_ping) > max_silence };
         if is_at_follower && (is_broken || is_reset) {
             self.close(follower, Peer::Leader(leader));

@@ -188,7 +188,7 @@ impl DataSimulation<Store> {
     /// While there are faults, some syncs outlast a leadership.
     fn job_delay(&mut self, broker: NodeId, is_sync: bool) -> Duration {
         let rng = &mut self.nodes.rng;
-        if is_sync && self.has_faults && rng.one_in(200) {
+        if is_sync && self.faults.are_active && rng.one_in(200) {
             return rng.duration(Duration::ZERO, self.nodes.cluster.spec.session_timeout * 2);
         }
         rng.duration(JOB_DELAY.0, JOB_DELAY.1) * self.brokers[&broker].job_slowdown

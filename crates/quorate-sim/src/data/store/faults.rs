@@ -32,7 +32,7 @@ impl DataSimulation<Store> {
         if self.has_repair || !self.nodes.rng.one_in(4) {
             return None;
         }
-        if !self.has_faults || self.nodes.rng.one_in(2) {
+        if !self.faults.are_active || self.nodes.rng.one_in(2) {
             return Some(LARGE_DISK.total_bytes / 2);
         }
 
@@ -45,7 +45,7 @@ impl DataSimulation<Store> {
 
     /// While there are faults, a few syncs fail, and drop their unwritten pages.
     pub(super) fn run_sync(&mut self, broker: NodeId, job: StoreJob) -> StoreJobResult {
-        if !self.has_faults || !self.nodes.rng.one_in(5000) {
+        if !self.faults.are_active || !self.nodes.rng.one_in(5000) {
             return job.run();
         }
         self.remember_logs(broker);
@@ -79,7 +79,7 @@ impl DataSimulation<Store> {
     /// Fails a replica as a wrong checksum does. The rebuild discards the replica's entries, so the
     /// damage counts among the disks that the run loses.
     pub(in crate::data) fn damage_replica(&mut self, broker: NodeId, id: PartitionId) {
-        let may_lose_disk = self.lost_disks < self.invariants.settings.max_lost_disks;
+        let may_lose_disk = self.faults.lost_disks < self.invariants.settings.max_lost_disks;
         let Some(process) = self.store.processes.get_mut(&broker).filter(|_| may_lose_disk) else {
             return;
         };
@@ -92,7 +92,7 @@ impl DataSimulation<Store> {
         }
 
         *count += 1;
-        self.lost_disks += 1;
+        self.faults.lost_disks += 1;
         self.invariants.on_replica_damaged(id, broker);
         if let Some(process) = self.process(broker) {
             process.has_storage_fault = true;

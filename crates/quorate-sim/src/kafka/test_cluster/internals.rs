@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_node::quorum::Quorum;
-use quorate_node::recovery::RecoveryPlan;
+use quorate_node::recovery::LogContinuation;
 use quorate_types::NodeId;
 
 use super::{CLIENT_ID, TestCluster};
@@ -19,7 +19,7 @@ pub fn recover_with_plan(
     cluster: &mut TestCluster,
     id: NodeId,
     sources: &[SourceDisk],
-) -> RecoveryPlan {
+) -> LogContinuation {
     cluster.recover_and_return_plan(id, sources)
 }
 

@@ -50,7 +50,7 @@ use quorate_metadata::{MetadataImage, MetadataVersion};
 #[doc(inline)]
 pub use quorate_node::io::ConnId;
 use quorate_node::io::{Address, LookupProblem, NodeInput};
-use quorate_node::recovery::RecoveryPlan;
+use quorate_node::recovery::LogContinuation;
 use quorate_protocol::messages::ApiKey;
 use quorate_storage::vfs::{Crash, MemVfs};
 use quorate_storage::{FormatSpec, format};
@@ -385,7 +385,7 @@ impl TestCluster {
         self.recover_and_return_plan(id, sources);
     }
 
-    fn recover_and_return_plan(&mut self, id: NodeId, sources: &[SourceDisk]) -> RecoveryPlan {
+    fn recover_and_return_plan(&mut self, id: NodeId, sources: &[SourceDisk]) -> LogContinuation {
         let Address { host, port } = self.config(id).address.clone();
         let endpoint = Endpoint { host, port, ..ClusterSpec::controller_endpoint(id) };
         let voter =

@@ -9,6 +9,7 @@ use quorate_broker::lifecycle::LifecycleConfig;
 use quorate_broker::replicas::ReplicaStorageConfig;
 use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig};
 use quorate_kafka_node::startup::read_clean_shutdown;
+use quorate_metadata::__private::parse_min_isr;
 use quorate_metadata::RegisteredListener;
 use quorate_node::disk::DiskWorker;
 use quorate_node::io::Address;
@@ -384,9 +385,8 @@ impl BrokerSpec {
     }
 
     fn min_insync_replicas(&self) -> Result<usize, StartError> {
-        let value =
-            self.topic_defaults.get("min.insync.replicas").map_or("1", |value| value.trim());
-        value.parse().ok().filter(|count| *count >= 1).ok_or_else(|| {
+        let value = self.topic_defaults.get("min.insync.replicas").map_or("1", String::as_str);
+        parse_min_isr(value).ok_or_else(|| {
             StartError::invalid_config(format!(
                 "min.insync.replicas={value}: must be a whole number from 1"
             ))

@@ -1,4 +1,4 @@
-//! What operators learn about the balancer.
+//! What operators learn about the balancer and the mover.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,9 +7,9 @@ use std::time::Duration;
 use quorate_metadata::balancing::{BalancerSettings, DISK_RESERVE_CONFIG};
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_placement::balancer::{Move, MoveReason};
-use quorate_types::{DiskSpace, NodeId};
+use quorate_types::{DiskSpace, MonoTime, NodeId};
 
-use crate::heartbeat::ReportedDisk;
+use crate::heartbeat::{ReportedDisk, ReportedDisks};
 
 /// The maximum number of moves that an event lists. Further moves are only counted.
 const MAX_EXAMPLES: usize = 8;
@@ -49,6 +49,25 @@ pub struct BalancerStatus {
     pub hung_brokers: Vec<NodeId>,
 }
 
+impl BalancerStatus {
+    pub(crate) fn update_disks(
+        &mut self,
+        image: &MetadataImage,
+        reports: &ReportedDisks,
+        now: MonoTime,
+    ) {
+        let running =
+            image.data_brokers().filter(|broker| broker.is_active()).map(|broker| broker.id);
+        self.silent_brokers = running.filter(|id| reports.is_silent(*id, now)).collect();
+        let all = image.data_brokers().map(|broker| broker.id);
+        self.hung_brokers = all.filter(|id| reports.is_hung(*id, now)).collect();
+
+        let settings = image.balancer_settings();
+        self.disks =
+            reports.iter(now).map(|(id, disk)| (id, DiskStatus::new(disk, &settings))).collect();
+    }
+}
+
 /// What a broker has last reported about its disks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -63,7 +82,7 @@ pub struct DiskStatus {
 }
 
 impl DiskStatus {
-    pub(super) fn new(disk: &ReportedDisk, settings: &BalancerSettings) -> DiskStatus {
+    fn new(disk: &ReportedDisk, settings: &BalancerSettings) -> DiskStatus {
         let paused = disk.copies.iter().filter(|(_, copy)| copy.is_paused);
         DiskStatus {
             space: disk.space,
@@ -196,7 +215,7 @@ impl WaitReason {
     }
 
     /// Whether such waits are part of every large repair, and so are not logged.
-    pub(super) fn is_routine(self) -> bool {
+    pub(crate) fn is_routine(self) -> bool {
         matches!(self, WaitReason::ReceiverBusy | WaitReason::NoReport | WaitReason::PlanFull)
     }
 }
@@ -228,6 +247,13 @@ impl RepairStatus {
     /// outage, until an operator acts.
     pub fn blocked_replicas(&self) -> usize {
         self.outage_replicas + self.blocked.values().map(|blocked| blocked.count).sum::<usize>()
+    }
+
+    /// Whether something holds up the repair that did not do so in the `earlier` status.
+    pub(crate) fn has_new_obstacle(&self, earlier: &RepairStatus) -> bool {
+        let is_new =
+            |reason: &WaitReason| !reason.is_routine() && !earlier.waiting.contains_key(reason);
+        self.waiting.keys().any(is_new) || (earlier.outage.is_empty() && !self.outage.is_empty())
     }
 
     /// Sentences for an operator. They name topics only with `shows_names`.
@@ -388,7 +414,7 @@ impl BalancerEvent {
         )
     }
 
-    pub(super) fn for_stalls(
+    pub(crate) fn for_stalls(
         image: &MetadataImage,
         copies: &[(PartitionId, NodeId)],
     ) -> Option<BalancerEvent> {
@@ -396,7 +422,7 @@ impl BalancerEvent {
         (count > 0).then_some(BalancerEvent::CopiesStalled { count, examples })
     }
 
-    pub(super) fn for_take_backs(
+    pub(crate) fn for_take_backs(
         image: &MetadataImage,
         copies: &[(PartitionId, NodeId)],
     ) -> Option<BalancerEvent> {
@@ -404,7 +430,7 @@ impl BalancerEvent {
         (count > 0).then_some(BalancerEvent::CopiesTakenBack { count, examples })
     }
 
-    pub(super) fn for_moves(image: &MetadataImage, moves: &[Move]) -> Option<BalancerEvent> {
+    pub(crate) fn for_moves(image: &MetadataImage, moves: &[Move]) -> Option<BalancerEvent> {
         let named = |planned: &Move| {
             Some((image.topics().by_id(planned.topic)?.name().to_string(), *planned))
         };
@@ -413,7 +439,7 @@ impl BalancerEvent {
     }
 }
 
-pub(super) fn name_copies(
+pub(crate) fn name_copies(
     image: &MetadataImage,
     copies: &[(PartitionId, NodeId)],
 ) -> Vec<(String, NodeId)> {

@@ -4,10 +4,7 @@
 //! part of the plan restores the layout, if `quorate.balancer.rebalance.enable` is set. It moves
 //! one replica of a partition at a time, in this order:
 //!
-//! 1. **A full broker gives up replicas as in a repair,** the largest first, until it will no
-//!    longer be full. It keeps replicas below a tenth of its average, because its disk may be full
-//!    of other files. A broker with several directories keeps all, because its report does not say
-//!    which replicas are in the full one.
+//! 1. **A [full broker](super::full_brokers) gives up replicas as in a repair,** the largest first.
 //! 2. **A partition makes its best single replacement,** if that gives it fewer violations, else
 //!    more failure domains, else fewer shared racks.
 //! 3. **The broker with the most replicas for its weight gives one away,** to a broker that is more
@@ -33,18 +30,16 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_metadata::{Partition, PartitionId};
 use quorate_placement::TopicDescriber;
 use quorate_placement::balancer::MoveReason;
 use quorate_types::{NodeId, Rng, TopicId, catch_panic};
 
-use super::disks::DiskState;
-use super::freed_space::FreedSpace;
-use super::plan::{Action, MAX_CHANGES, PlannedChange, RepairInput, RepairPlan, can_take_back};
+use super::full_brokers::{full_brokers, large_replicas};
+use super::plan::{Candidate, Change, MoverInput, MoverPlan};
 use super::receivers::{Demand, Purpose, Receivers, best_target};
 use super::sample::Sample;
-use crate::balancer::plan::{PlanContext, shorten};
+use crate::planner::{PlanContext, shorten};
 
 /// The most partitions that one plan looks at.
 const MAX_SAMPLE: usize = 4096;
@@ -57,11 +52,11 @@ const MAX_EVALUATIONS: usize = 30_000;
 const MAX_GROUPS: usize = 32;
 
 /// Adds moves to a plan.
-pub(super) struct Rebalancer<'a, 'b> {
+pub(super) struct LayoutPlanner<'a, 'b> {
     context: &'a PlanContext,
-    input: &'a RepairInput,
+    input: &'a MoverInput,
     receivers: &'b mut Receivers<'a>,
-    plan: &'b mut RepairPlan,
+    plan: &'b mut MoverPlan,
     loads: BTreeMap<NodeId, Load>,
     /// The receivers of steps 2 and 3, in groups that the placer is assumed to treat alike. The
     /// least loaded broker of each group comes first.
@@ -114,16 +109,15 @@ impl Score {
     }
 }
 
-impl<'a, 'b> Rebalancer<'a, 'b> {
+impl<'a, 'b> LayoutPlanner<'a, 'b> {
     pub(super) fn new(
         context: &'a PlanContext,
-        input: &'a RepairInput,
+        input: &'a MoverInput,
         receivers: &'b mut Receivers<'a>,
-        plan: &'b mut RepairPlan,
-    ) -> Rebalancer<'a, 'b> {
+        plan: &'b mut MoverPlan,
+    ) -> LayoutPlanner<'a, 'b> {
         let image = &input.image;
-        let running =
-            image.brokers().filter(|broker| broker.is_active() && broker.worker.is_none());
+        let running = image.data_brokers().filter(|broker| broker.is_active());
         let load = |id| Load {
             replicas: image.topics().broker_counts(id).replicas as u64,
             weight: image.broker_settings(id).weight.into(),
@@ -135,7 +129,7 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
         for source in image.topics().reassigning().flat_map(|(_, partition)| partition.removing) {
             loads.entry(source).and_modify(|load| load.replicas -= 1);
         }
-        Rebalancer {
+        LayoutPlanner {
             context,
             input,
             receivers,
@@ -149,8 +143,11 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
     }
 
     pub(super) fn add_moves(mut self) {
-        let is_relieving = self.relieve_full_brokers();
-        if is_relieving || self.plan.can_repair() || !self.input.brokers.outage.is_empty() {
+        let is_freeing_space = self.free_space();
+        if is_freeing_space
+            || self.plan.is_repairing(self.input)
+            || !self.input.brokers.outage.is_empty()
+        {
             return;
         }
 
@@ -160,33 +157,32 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
     }
 
     /// Step 1. Returns whether a replica moves, or waits for its receiver.
-    fn relieve_full_brokers(&mut self) -> bool {
-        let full = full_brokers(self.input, &self.plan.freed);
+    fn free_space(&mut self) -> bool {
+        let full = full_brokers(self.input, &self.plan.memory.freed);
 
         // Each attempt asks the placer about all brokers, and a repair waits for this plan.
         let max_failures = (MAX_EVALUATIONS / (self.loads.len() * full.len()).max(1)).max(2);
 
-        let mut is_relieving = false;
+        let mut has_receiver = false;
         for (from, used, mut excess) in full {
             let mut replicas = large_replicas(self.input, from, used);
-            let fitting = replicas.partition_point(|(bytes, _)| self.receivers.can_relieve(*bytes));
+            let fitting =
+                replicas.partition_point(|(bytes, _)| self.receivers.has_room_for(*bytes));
             replicas.truncate(fitting);
 
             let mut failures = 0;
             let mut moved = Vec::new();
             while excess > 0
                 && failures < max_failures
-                && !self.is_plan_full()
+                && !self.plan.is_full()
                 && let Some((bytes, id)) = replicas.pop()
             {
-                if self.try_partition(id, |this, topic, partition| {
-                    this.relieve(topic, id, partition, from)
-                }) {
-                    if self.plan.changes.last().is_some_and(|change| change.id == id) {
+                if self.try_partition(id, |this, partition| this.move_off(partition, from)) {
+                    if self.plan.changes_partition(id) {
                         moved.push((bytes, id));
                     }
                     excess = excess.saturating_sub(bytes);
-                    is_relieving = true;
+                    has_receiver = true;
                     continue;
                 }
 
@@ -196,38 +192,28 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
                     self.rng.shuffle(&mut replicas);
                 }
             }
-            self.plan.freed.add(self.input, from, &moved);
+            self.plan.memory.freed.add(self.input, from, &moved);
         }
-        is_relieving
+        has_receiver
     }
 
     /// Returns whether the replica has a receiver, even a busy one.
-    fn relieve(
-        &mut self,
-        topic: &dyn TopicDescriber,
-        id: PartitionId,
-        partition: &Partition,
-        from: NodeId,
-    ) -> bool {
-        if !self.may_move(topic, id, partition) {
+    fn move_off(&mut self, partition: &Candidate<'_>, from: NodeId) -> bool {
+        if !self.may_move(partition) {
             return false;
         }
-
-        let demand = Demand::new(self.input, id, Purpose::Repair);
-        let Ok(to) = self.receivers.choose(topic, partition, from, demand) else {
-            return false;
-        };
-        self.add_move(id, partition, (from, to), demand, MoveReason::FullDisk);
-        true
+        let demand = Demand::new(self.input, partition.id, Purpose::Repair);
+        let to = self.receivers.choose(partition, from, demand);
+        to.map(|to| self.add_move(partition, (from, to), demand, MoveReason::FullDisk)).is_ok()
     }
 
     fn group_receivers(&mut self) {
-        let RepairInput { image, brokers, .. } = self.input;
-        for &(id, receiver) in self.plan.copies.watched.keys() {
-            self.receivers.occupy(receiver, Demand::new(self.input, id, Purpose::Balance));
+        let MoverInput { image, brokers, disks, .. } = self.input;
+        for (id, receiver, _) in self.plan.memory.moves.copies(false) {
+            self.receivers.occupy(receiver, disks.reported_size(id));
         }
 
-        let mut qualified = Vec::from_iter(brokers.settled.iter().copied());
+        let mut qualified = Vec::from_iter(brokers.long_running.iter().copied());
         qualified.retain(|id| self.receivers.accepts(*id, Demand::SMALLEST));
 
         let mut groups = BTreeMap::<_, Vec<NodeId>>::new();
@@ -255,52 +241,43 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
 
     /// Step 2. Returns the partitions that it has looked at.
     fn improve_partitions(&mut self) -> Vec<PartitionId> {
-        let mut sample = Sample::new(&self.input.image, self.input.sample_position);
+        let mut sample = Sample::new(&self.input.image, self.plan.memory.sample_position);
         let mut seen = Vec::new();
         while !self.groups.is_empty()
-            && !self.is_plan_full()
+            && !self.plan.is_full()
             && seen.len() < MAX_SAMPLE
             && self.evaluations < MAX_EVALUATIONS
             && let Some(id) = sample.next()
         {
-            self.try_partition(id, |this, topic, partition| this.improve(topic, id, partition));
+            self.try_partition(id, Self::improve);
             seen.push(id);
         }
 
-        self.plan.sample_position = sample.next_position();
+        self.plan.memory.sample_position = sample.next_position();
         seen
     }
 
-    fn improve(
-        &mut self,
-        topic: &dyn TopicDescriber,
-        id: PartitionId,
-        partition: &Partition,
-    ) -> bool {
-        let has_rules = self.receivers.rules.has_rules(topic);
-        let first = partition.replicas[0];
-        let current = self.score(topic, has_rules, partition, (first, first));
-        if current.is_perfect(partition.replicas.len()) || !self.may_move(topic, id, partition) {
+    fn improve(&mut self, partition: &Candidate<'_>) -> bool {
+        let has_rules = self.receivers.rules.has_rules(partition.topic);
+        let replicas = &partition.state.replicas;
+        let current = self.score(partition, has_rules, (replicas[0], replicas[0]));
+        if current.is_perfect(replicas.len()) || !self.may_move(partition) {
             return false;
         }
 
         // Among equal replacements, the one that is best for the balance wins.
-        let demand = Demand::new(self.input, id, Purpose::Balance);
+        let demand = Demand::new(self.input, partition.id, Purpose::Balance);
         let mut replacements = Vec::new();
-        for to in self.candidates(partition, demand, |_| true) {
-            for &from in &partition.replicas {
+        for to in self.free_receivers(partition.state, demand, |_| true) {
+            for &from in replicas {
+                let score = self.score(partition, has_rules, (from, to));
                 let load = |id| self.loads.get(&id).map(|load| load.per_weight());
-                let loads = (load(to), Reverse(load(from)));
-                replacements.push((
-                    self.score(topic, has_rules, partition, (from, to)),
-                    loads,
-                    (from, to),
-                ));
+                replacements.push((score, load(to), Reverse(load(from)), (from, to)));
             }
         }
 
         let best = replacements.into_iter().min().filter(|(score, ..)| *score < current);
-        best.is_some_and(|(.., pair)| self.add_move(id, partition, pair, demand, MoveReason::Rule))
+        best.is_some_and(|(.., pair)| self.add_move(partition, pair, demand, MoveReason::Rule))
     }
 
     /// Step 3.
@@ -319,7 +296,7 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
         let budget = MAX_EVALUATIONS / replicas.len().max(1);
         let mut spent = BTreeMap::<NodeId, usize>::new();
 
-        while !self.is_plan_full()
+        while !self.plan.is_full()
             && let Some(from) =
                 replicas.keys().copied().max_by_key(|id| self.loads[id].per_weight())
         {
@@ -330,9 +307,7 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
                 && let Some(id) = remaining.pop()
             {
                 let before = self.evaluations;
-                if self.try_partition(id, |this, topic, partition| {
-                    this.give(topic, id, partition, from)
-                }) {
+                if self.try_partition(id, |this, partition| this.give(partition, from)) {
                     replicas.insert(from, remaining);
                     break;
                 }
@@ -341,40 +316,30 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
         }
     }
 
-    fn give(
-        &mut self,
-        topic: &dyn TopicDescriber,
-        id: PartitionId,
-        partition: &Partition,
-        from: NodeId,
-    ) -> bool {
-        let demand = Demand::new(self.input, id, Purpose::Balance);
-        let candidates = self.candidates(partition, demand, |to| self.may_give(from, to));
-        if candidates.is_empty() {
+    fn give(&mut self, partition: &Candidate<'_>, from: NodeId) -> bool {
+        let demand = Demand::new(self.input, partition.id, Purpose::Balance);
+        let receivers = self.free_receivers(partition.state, demand, |to| self.may_give(from, to));
+        if receivers.is_empty() {
             return false;
         }
 
-        let has_rules = self.receivers.rules.has_rules(topic);
-        let current = self.score(topic, has_rules, partition, (from, from));
-        let is_no_worse = |to: &NodeId| {
-            self.score(topic, has_rules, partition, (from, *to)).is_no_worse_than(&current)
-        };
-        let Some(to) = candidates.into_iter().find(is_no_worse) else {
-            return false;
-        };
-        self.may_move(topic, id, partition)
-            && self.add_move(id, partition, (from, to), demand, MoveReason::Load)
+        let has_rules = self.receivers.rules.has_rules(partition.topic);
+        let current = self.score(partition, has_rules, (from, from));
+        let is_no_worse =
+            |to: &NodeId| self.score(partition, has_rules, (from, *to)).is_no_worse_than(&current);
+        receivers.into_iter().find(is_no_worse).is_some_and(|to| {
+            self.may_move(partition)
+                && self.add_move(partition, (from, to), demand, MoveReason::Load)
+        })
     }
 
     fn may_give(&self, from: NodeId, to: NodeId) -> bool {
-        self.loads
-            .get(&from)
-            .zip(self.loads.get(&to))
-            .is_some_and(|(from, to)| from.may_give_to(*to))
+        let loads = self.loads.get(&from).zip(self.loads.get(&to));
+        loads.is_some_and(|(from, to)| from.may_give_to(*to))
     }
 
     /// The least loaded suitable broker of each group that can take a replica of the partition now.
-    fn candidates(
+    fn free_receivers(
         &self,
         partition: &Partition,
         demand: Demand,
@@ -390,11 +355,12 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
     /// broker. The replicas count in their best order, because a wrong order needs no copy.
     fn score(
         &mut self,
-        topic: &dyn TopicDescriber,
+        candidate: &Candidate<'_>,
         has_rules: bool,
-        partition: &Partition,
-        (from, to): (NodeId, NodeId),
+        pair: (NodeId, NodeId),
     ) -> Score {
+        let Candidate { topic, state: partition, .. } = *candidate;
+        let (from, to) = pair;
         self.evaluations += 1;
         let violations = match has_rules {
             true => best_target(&mut self.receivers.rules, topic, &partition.replicas, from, to).1,
@@ -416,7 +382,7 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
     fn try_partition(
         &mut self,
         id: PartitionId,
-        action: impl FnOnce(&mut Self, &dyn TopicDescriber, &Partition) -> bool,
+        action: impl FnOnce(&mut Self, &Candidate<'_>) -> bool,
     ) -> bool {
         let input = self.input;
         let Some(topic) = input.image.topics().by_id(id.topic) else {
@@ -430,34 +396,34 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
             || partition.isr.len() < partition.replicas.len()
             || partition.replicas.iter().any(|node| input.is_leaving(&partition, *node))
             || self.failed_topics.contains(&id.topic)
-            || self.plan.changes.iter().any(|change| change.id == id)
+            || self.plan.changes_partition(id)
         {
             return false;
         }
 
         // A placer that panics for one topic must not stop the moves of the other topics.
         let topic = self.context.describe_topic(&input.image, topic.name());
-        catch_panic(|| action(self, &topic, &partition)).unwrap_or_else(|panic| {
+        let candidate = Candidate { id, state: &partition, topic: &topic };
+        catch_panic(|| action(self, &candidate)).unwrap_or_else(|panic| {
             self.failed_topics.insert(id.topic);
-            self.plan.placer_failure = Some(shorten(&format!("for {}, it {panic}", topic.name())));
+            let failure = shorten(&format!("for {}, it {panic}", topic.name()));
+            self.plan.status.rebalancing.placer_failure = Some(failure);
             false
         })
     }
 
     /// The conditions that cost more, and so are checked only for a partition that should move.
-    fn may_move(&self, topic: &dyn TopicDescriber, id: PartitionId, partition: &Partition) -> bool {
-        let min_isr = topic.config(MIN_INSYNC_REPLICAS).and_then(|text| text.trim().parse().ok());
+    fn may_move(&self, &Candidate { id, state, topic }: &Candidate<'_>) -> bool {
+        let min_isr = self.context.min_isr(&self.input.image, topic.name());
         let disks = &self.input.disks;
         disks.reported_size(id).is_some()
-            && (partition.replicas.len() >= min_isr.unwrap_or(1)
-                || disks.commits_while_moving(partition))
+            && (state.replicas.len() >= min_isr || disks.commits_while_moving(state))
     }
 
     /// Returns whether the receiver can begin the copy now.
     fn add_move(
         &mut self,
-        id: PartitionId,
-        partition: &Partition,
+        partition: &Candidate<'_>,
         (from, to): (NodeId, NodeId),
         demand: Demand,
         reason: MoveReason,
@@ -466,65 +432,10 @@ impl<'a, 'b> Rebalancer<'a, 'b> {
             return false;
         }
 
-        let action = Action::Replace { from, to, reason };
-        self.plan.changes.push(PlannedChange {
-            id,
-            partition_epoch: partition.partition_epoch,
-            action,
-        });
+        self.plan.push(partition.id, partition.state, Change::Replace { from, to, reason });
         self.loads.entry(from).and_modify(|load| load.replicas -= 1);
         self.loads.entry(to).and_modify(|load| load.replicas += 1);
         self.sort_groups();
         true
     }
-
-    fn is_plan_full(&self) -> bool {
-        self.plan.changes.len() >= MAX_CHANGES
-    }
-}
-
-/// The brokers of step 1, each with its used bytes and the bytes that it must still give up.
-fn full_brokers(input: &RepairInput, freed: &FreedSpace) -> Vec<(NodeId, u64, u64)> {
-    let leaving_bytes = input.disks.leaving_bytes();
-    let single = input.image.brokers().filter(|broker| broker.directories.len() <= 1);
-    let measured = single.filter(|broker| input.disks.state(broker.id) == DiskState::Measured);
-
-    let excess_of = |id: NodeId| {
-        let disk = input.disks.measurement(id).filter(|disk| input.settings.is_full(disk.space))?;
-        let space = disk.space;
-
-        // A paused copy frees its bytes if it is taken back, which may have happened already.
-        let is_taken_back = |copy| {
-            input
-                .image
-                .topics()
-                .partition(copy)
-                .is_some_and(|state| !state.has_replica(id) || can_take_back(&state, id))
-        };
-        let paused =
-            disk.copies.iter().filter(|(key, copy)| copy.is_paused && is_taken_back(**key));
-        let leaving =
-            leaving_bytes.get(&id).copied().unwrap_or(0).max(freed.pending_bytes(input, id));
-        let soon_free = paused
-            .map(|(_, copy)| copy.bytes)
-            .chain([leaving])
-            .fold(space.available_bytes, u64::saturating_add);
-
-        let excess = input.settings.disk_reserve(space).saturating_sub(soon_free);
-        (excess > 0).then_some((id, space.total_bytes - space.available_bytes, excess))
-    };
-    measured.filter_map(|broker| excess_of(broker.id)).collect()
-}
-
-/// The replicas of a broker whose moves would free a fair part of its `used` bytes, with their
-/// sizes, the largest last.
-fn large_replicas(input: &RepairInput, broker: NodeId, used: u64) -> Vec<(u64, PartitionId)> {
-    let topics = input.image.topics();
-    let min_bytes = used / topics.broker_counts(broker).replicas.max(1) as u64 / 10;
-    let sized =
-        topics.replicas_on(broker).filter_map(|(id, _)| Some((input.disks.reported_size(id)?, id)));
-
-    let mut replicas: Vec<_> = sized.filter(|(bytes, _)| *bytes >= min_bytes.max(1)).collect();
-    replicas.sort_unstable_by_key(|(bytes, id)| (*bytes, Reverse(*id)));
-    replicas
 }

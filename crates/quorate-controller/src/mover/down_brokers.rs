@@ -23,7 +23,7 @@ use quorate_metadata::balancing::BrokerMark;
 use quorate_metadata::{MetadataImage, Partition};
 use quorate_types::{MonoTime, NodeId};
 
-use crate::balancer::IDLE_INTERVAL;
+use crate::planner::IDLE_INTERVAL;
 use crate::shards::is_single_owner;
 
 /// The clocks of the brokers that are down, or have replicas out of sync.
@@ -52,7 +52,7 @@ pub(super) struct DownBrokers {
     /// The running brokers that have had replicas out of sync for the delay.
     pub lagging: BTreeSet<NodeId>,
     /// The brokers that have run for the delay.
-    pub settled: BTreeSet<NodeId>,
+    pub long_running: BTreeSet<NodeId>,
     /// The other running brokers that have no replicas, with the rest of their delay.
     pub fill_countdowns: BTreeMap<NodeId, Duration>,
     /// The brokers that make up an outage, if there is one.
@@ -101,7 +101,7 @@ impl DownClocks {
         let is_draining = |id| image.broker_mark(id) == Some(BrokerMark::Drain);
 
         // Rules 2 and 3.
-        let fenced = image.brokers().filter(|broker| broker.fenced && broker.worker.is_none());
+        let fenced = image.data_brokers().filter(|broker| broker.fenced);
         let fenced: Vec<NodeId> = fenced.map(|broker| broker.id).collect();
         let counts = |id: &NodeId| holders.contains(id) && !image.is_dead(*id) && !is_draining(*id);
         let counted: Vec<NodeId> = fenced.iter().copied().filter(counts).collect();
@@ -150,13 +150,12 @@ impl DownClocks {
             self.clocks.insert(id, clocks);
         }
 
-        let running =
-            image.brokers().filter(|broker| broker.is_active() && broker.worker.is_none());
+        let running = image.data_brokers().filter(|broker| broker.is_active());
         let since = |id| self.running_since.get(&id).copied().unwrap_or(now);
         self.running_since = running.map(|broker| (broker.id, since(broker.id))).collect();
         for (&id, &since) in &self.running_since {
             if now.since(since) >= delay {
-                brokers.settled.insert(id);
+                brokers.long_running.insert(id);
             } else if !holders.contains(&id) {
                 brokers.fill_countdowns.insert(id, delay - now.since(since));
             }
@@ -180,7 +179,7 @@ pub(super) fn is_obsolete_death(image: &MetadataImage, id: NodeId) -> bool {
 /// Whether a broker has replicas. It need not be registered. A worker has only shards.
 pub(super) fn has_replicas(image: &MetadataImage, id: NodeId) -> bool {
     match image.broker(id) {
-        Some(broker) => broker.worker.is_none() && image.topics().broker_counts(id).replicas > 0,
+        Some(broker) => broker.holds_replicas() && image.topics().broker_counts(id).replicas > 0,
         None => image.topics().replicas_on(id).any(|(key, _)| !is_single_owner(image, key.topic)),
     }
 }

@@ -1,16 +1,31 @@
-//! Computes one plan at a time away from the event loop, for the balancer and for the repair.
+//! Computes one plan at a time away from the event loop, for the balancer and for the mover.
 //!
 //! A plan for a large cluster takes longer than a heartbeat may wait, and it calls the user's
 //! plugins, which may panic or hang.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, TryRecvError};
 use std::time::Duration;
 
-use quorate_types::{MonoTime, catch_panic};
+use quorate_metadata::__private::Durability;
+use quorate_metadata::{Delta, ImageSection, MetadataImage};
+use quorate_placement::TopicDescriber;
+use quorate_types::{MonoTime, NodeId, catch_panic};
 
-use super::plan::{PlanContext, shorten};
-use crate::QuorumController;
+use crate::shards::successors::describe_topic;
+use crate::{Plugins, QuorumController};
+
+/// The longest time between two runs of a task, so that a changed setting takes effect soon.
+pub(crate) const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time between two plans while something moves. Each plan replaces the moves that have ended.
+pub(crate) const BUSY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often a task looks for the result of a running plan.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+const MAX_TEXT_CHARS: usize = 500;
 
 /// A plan that takes longer than this is late.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -23,7 +38,7 @@ const DROPPED_JOB: &str = "the driver has dropped its job, or could not start a 
                            a driver must run each EngineOutput::Job";
 
 /// The result of a computation that depends only on its input.
-pub(super) trait Plan: Sized + Send + 'static {
+pub(crate) trait Plan: Sized + Send + 'static {
     type Input: Send + Sync + 'static;
 
     /// Whether a late plan makes way for the next one. Otherwise it is reported, and still awaited.
@@ -35,8 +50,39 @@ pub(super) trait Plan: Sized + Send + 'static {
     fn is_empty(&self) -> bool;
 }
 
+/// What a job needs of its controller.
+pub(crate) struct PlanContext {
+    pub plugins: Plugins,
+    node: NodeId,
+    static_configs: BTreeMap<String, String>,
+}
+
+impl PlanContext {
+    fn new(controller: &QuorumController) -> PlanContext {
+        let config = controller.config();
+        PlanContext {
+            plugins: config.plugins.clone(),
+            node: controller.node_id,
+            static_configs: config.static_configs.clone(),
+        }
+    }
+
+    pub(crate) fn min_isr(&self, image: &MetadataImage, topic: &str) -> usize {
+        let settings = Durability::new(image).of_node(self.node);
+        settings.with_static_configs(&self.static_configs).min_isr(Some(topic)).unwrap_or(1)
+    }
+
+    pub(crate) fn describe_topic<'a>(
+        &'a self,
+        image: &'a MetadataImage,
+        name: &'a str,
+    ) -> impl TopicDescriber {
+        describe_topic(image, name, &self.plugins, self.node, &self.static_configs)
+    }
+}
+
 #[derive(Debug)]
-pub(super) struct Planner<P: Plan> {
+pub(crate) struct Planner<P: Plan> {
     running: Option<RunningPlan<P>>,
     /// The input of the last plan, if that plan was empty.
     pub idle_input: Option<Arc<P::Input>>,
@@ -64,11 +110,11 @@ impl<P: Plan> Default for Planner<P> {
 }
 
 impl<P: Plan> Planner<P> {
-    pub(super) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.running.is_some()
     }
 
-    pub(super) fn is_due(&self, now: MonoTime) -> bool {
+    pub(crate) fn is_due(&self, now: MonoTime) -> bool {
         self.running.is_none() && now >= self.next_plan
     }
 
@@ -76,7 +122,7 @@ impl<P: Plan> Planner<P> {
     ///
     /// # Errors
     /// If too many abandoned plans still run.
-    pub(super) fn begin_plan(
+    pub(crate) fn begin_plan(
         &mut self,
         controller: &QuorumController,
         input: P::Input,
@@ -104,7 +150,7 @@ impl<P: Plan> Planner<P> {
     }
 
     /// Returns the running plan if it has just ended, or the reason if it has failed or is late.
-    pub(super) fn poll_plan(&mut self, now: MonoTime) -> Option<Result<P, String>> {
+    pub(crate) fn poll_plan(&mut self, now: MonoTime) -> Option<Result<P, String>> {
         let running = self.running.as_ref()?;
         let elapsed = now.since(running.since);
         let result = match running.result.try_recv() {
@@ -129,7 +175,19 @@ impl<P: Plan> Planner<P> {
     }
 
     /// Begins no plan before `time`.
-    pub(super) fn delay_until(&mut self, time: MonoTime) {
+    pub(crate) fn delay_until(&mut self, time: MonoTime) {
         self.next_plan = self.next_plan.max(time);
     }
+}
+
+/// Whether two images have the same brokers, partitions and configurations.
+pub(crate) fn has_same_layout(earlier: &MetadataImage, later: &MetadataImage) -> bool {
+    let delta = Delta::new(earlier.clone(), later.clone());
+    let sections = [ImageSection::Cluster, ImageSection::Topics, ImageSection::Configs];
+    !sections.into_iter().any(|section| delta.has_changed(section))
+}
+
+/// A user's text, on one line of a limited length.
+pub(crate) fn shorten(text: &str) -> String {
+    text.chars().take(MAX_TEXT_CHARS).map(|ch| if ch.is_control() { ' ' } else { ch }).collect()
 }

@@ -1,40 +1,57 @@
 //! Reads the sources of a recovery, and checks that they are of one cluster and have not diverged.
 
+use std::error::Error;
 use std::path::{Path, PathBuf};
 
-use anyhow::{anyhow, bail};
-use quorate::metadata::directory::StoredMetadata;
-use quorate::storage::vfs::OsVfs;
-use quorate::storage::{LogFiles, LogSource, RepairNote, StorageError};
-use quorate::types::{Address, Endpoint, NodeId, Offset, ReplicaKey, VoterSet, WallTime};
 use quorate_kafka_node::recovery::summarize_source;
+use quorate_metadata::directory::StoredMetadata;
 use quorate_node::recovery::SourceSummary;
+use quorate_storage::vfs::OsVfs;
+use quorate_storage::{LogFiles, LogSource, RepairNote, StorageError};
+use quorate_types::{Address, Endpoint, NodeId, Offset, ReplicaKey, VoterSet, WallTime};
 
-use crate::output;
+use quorate_types::__private::with_causes;
 
-/// A source, and what it holds. The metadata itself is not kept, since there may be a source for
-/// every broker.
-pub struct SurvivingLog {
+use super::RecoveryPlanError;
+
+/// A surviving copy of the metadata log: a backup, or the log directory of a controller or of a
+/// broker. The metadata itself is not kept, since there may be a source for every broker.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct RecoverySource {
+    /// The file or the directory.
     pub path: PathBuf,
+    /// Its log, with its cluster, its owner and its end.
     pub log: LogSource,
-    pub summary: SourceSummary,
     /// The voters at the end of the log. Static ones have neither directories nor endpoints.
     pub voters: VoterSet,
-    /// The endpoints of the voters and of the registered controllers.
-    controller_endpoints: Vec<Endpoint>,
     /// The registered brokers, without workers, which keep no log on a disk.
     pub brokers: Vec<NodeId>,
-    /// Whether a voter is also a broker.
+    /// Whether a voter is also a broker, so that its directory holds partitions.
     pub has_combined_nodes: bool,
+    /// The number of topics.
     pub topic_count: usize,
+    /// The number of partitions.
     pub partition_count: usize,
+    /// The timestamp of the last record, if there is one.
     pub last_record_at: Option<WallTime>,
+    pub(super) summary: SourceSummary,
+    /// The endpoints of the voters and of the registered controllers.
+    controller_endpoints: Vec<Endpoint>,
 }
 
-impl SurvivingLog {
-    fn read(path: &Path) -> anyhow::Result<SurvivingLog> {
-        let log =
-            LogSource::open(&OsVfs, path).map_err(|error| anyhow!(error.message_for_recovery()))?;
+impl RecoverySource {
+    /// Reads and verifies a source, and changes nothing. The broker of a directory may be running.
+    ///
+    /// # Errors
+    /// [`RecoveryPlanError::InvalidSource`]. Do not just skip that source: it may be the newest.
+    pub fn read(path: impl AsRef<Path>) -> Result<RecoverySource, RecoveryPlanError> {
+        let path = path.as_ref();
+        RecoverySource::read_files(path).map_err(|error| invalid_source(path, &*error))
+    }
+
+    fn read_files(path: &Path) -> Result<RecoverySource, Box<dyn Error>> {
+        let log = LogSource::open(&OsVfs, path).map_err(|error| error.message_for_recovery())?;
         let StoredMetadata { image, voters, .. } = load_metadata(&log)?;
 
         let (summary, voters) = summarize_source(&log, &image, voters)?;
@@ -52,7 +69,7 @@ impl SurvivingLog {
         // The workers of a manager may have the ids of controllers, but have directories of their
         // own.
         let has_combined_nodes = voters.replica_keys().any(|voter| {
-            image.broker(voter.id).filter(|broker| broker.worker.is_none()).is_some_and(|broker| {
+            image.broker(voter.id).filter(|broker| broker.holds_replicas()).is_some_and(|broker| {
                 !image.has_manager()
                     || voter
                         .directory
@@ -61,16 +78,12 @@ impl SurvivingLog {
         });
 
         let files = LogFiles::list(log.vfs(), log.dir())?;
-        Ok(SurvivingLog {
+        Ok(RecoverySource {
             path: path.to_path_buf(),
             summary,
             voters,
             controller_endpoints,
-            brokers: image
-                .brokers()
-                .filter(|broker| broker.worker.is_none())
-                .map(|broker| broker.id)
-                .collect(),
+            brokers: image.data_brokers().map(|broker| broker.id).collect(),
             has_combined_nodes,
             topic_count: image.topics().len(),
             partition_count: image.topics().partition_count(),
@@ -92,7 +105,7 @@ impl SurvivingLog {
 
     /// Whether the end of the log is damaged or missing. A torn write looks the same as an
     /// acknowledged batch in which a bit has flipped.
-    pub fn may_lack_tail(&self) -> bool {
+    pub(super) fn may_lack_tail(&self) -> bool {
         use RepairNote::{ClearedLog, LostTail, NoSegments, TornTail};
 
         self.log.state().notes.iter().any(|note| {
@@ -105,7 +118,7 @@ impl SurvivingLog {
 
     /// Whether this is the directory of that voter. An empty log may be that of a static voter with
     /// a new disk.
-    pub fn belongs_to(&self, voter: ReplicaKey) -> bool {
+    pub(super) fn belongs_to(&self, voter: ReplicaKey) -> bool {
         let owner = self.log.owner().filter(|_| self.log.end().offset > Offset::ZERO);
         owner.is_some_and(|owner| {
             owner.id == voter.id && voter.directory.is_none_or(|id| owner.directory == Some(id))
@@ -113,59 +126,48 @@ impl SurvivingLog {
     }
 }
 
-/// Reads all sources. One that cannot be read is an error, because it may be the newest.
-pub fn read_sources(paths: &[PathBuf]) -> anyhow::Result<Vec<SurvivingLog>> {
-    let mut sources = Vec::new();
-    for path in paths {
-        output::print_progress(format_args!("Reading {}", path.display()));
-        sources.push(SurvivingLog::read(path).map_err(|error| {
-            anyhow!(
-                "{} cannot be a source: {}. Nothing was written. Correct the path, or repair a copy of the \
-                 source. If you leave it out, the changes that only it has are lost",
-                path.display(),
-                output::error_with_causes(&error)
-            )
-        })?);
-    }
-    Ok(sources)
+pub(super) fn invalid_source(path: &Path, error: &dyn Error) -> RecoveryPlanError {
+    RecoveryPlanError::InvalidSource { path: path.to_owned(), reason: with_causes(error) }
 }
 
 /// The metadata at the end of a log.
-pub fn load_metadata(log: &LogSource) -> anyhow::Result<StoredMetadata> {
+pub(super) fn load_metadata(log: &LogSource) -> Result<StoredMetadata, Box<dyn Error>> {
     let metadata = StoredMetadata::read(log.vfs(), log.dir())?;
     if let Some(problem) = metadata.problems.first() {
-        bail!("{problem}");
+        return Err(problem.to_string().into());
     }
-    if metadata.end.offset != log.end().offset {
-        bail!("the log ends at {}, but only {} can be read", log.end().offset, metadata.end.offset);
+
+    let [end, readable] = [log.end().offset, metadata.end.offset];
+    if readable != end {
+        return Err(format!("the log ends at {end}, but only {readable} can be read").into());
     }
     Ok(metadata)
 }
 
 /// Fails if two sources are of different clusters, or contradict each other.
-pub fn check_not_diverged(sources: &[SurvivingLog]) -> anyhow::Result<()> {
+pub(super) fn check_not_diverged(sources: &[RecoverySource]) -> Result<(), RecoveryPlanError> {
     let pairs = || sources.iter().flat_map(|one| sources.iter().map(move |other| (one, other)));
     for (one, other) in pairs() {
         if one.log.cluster_id() != other.log.cluster_id() {
-            bail!(
+            return Err(RecoveryPlanError::Refused(format!(
                 "{} belongs to cluster {}, but {} to cluster {}. Nothing was written. Use only the sources of \
                  one cluster",
                 one.path.display(),
                 one.log.cluster_id(),
                 other.path.display(),
                 other.log.cluster_id()
-            );
+            )));
         }
     }
 
     for (one, other) in pairs() {
         if let Some(offset) = one.log.find_conflict(&other.log) {
-            bail!(
+            return Err(RecoveryPlanError::Refused(format!(
                 "{} and {} have diverged logs: they differ at offset {offset}. Nothing was \
                  written. Compare them with `quorate snapshot show`, and use only the sources of the right one",
                 one.path.display(),
                 other.path.display()
-            );
+            )));
         }
     }
     Ok(())

@@ -10,7 +10,7 @@
 //!    so that the receiver is not full a moment later. For a partition with one replica in sync,
 //!    which may be refusing writes, one reserve is enough.
 //!    A move for a better layout must leave three reserves free, or a partition whose size swings
-//!    would keep moving between a broker that is being filled and one that is being relieved.
+//!    would keep moving between a broker that is being filled and one that is being emptied.
 //! 4. **What is not known counts as no room,** unless the reserve is 0. Only a broker that is
 //!    restarting, or about to report, is awaited as in rule 1.
 //! 5. **A broker that is catching up keeps room for its own replicas.** It may have a new disk, and
@@ -20,20 +20,20 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use quorate_metadata::{BrokerRegistration, MetadataImage, NodeList, Partition, PartitionId};
+use quorate_metadata::{BrokerRegistration, NodeList, PartitionId};
 use quorate_placement::{RuleViolations, TopicDescriber};
 use quorate_types::NodeId;
 
-use super::copies::{Copies, PARTS_PER_SLOT, slot_parts};
+use super::copy::{PARTS_PER_SLOT, slot_parts};
 use super::disks::DiskState;
-use super::down_brokers::DownBrokers;
-use super::plan::{RepairInput, Wait};
-use crate::balancer::WaitReason;
+use super::moves::Moves;
+use super::plan::{Candidate, MoverInput, Wait};
+use crate::WaitReason;
 use crate::partitions::placement_rules::Rules;
 
 /// The brokers that may receive replicas, including what the current plan has given them.
 pub(super) struct Receivers<'a> {
-    input: &'a RepairInput,
+    input: &'a MoverInput,
     pub rules: Rules<'a>,
     brokers: BTreeMap<NodeId, Receiver<'a>>,
 }
@@ -76,7 +76,7 @@ pub(super) struct Demand {
 pub(super) enum Purpose {
     /// The repair of a partition that has one replica in sync.
     LastReplica,
-    /// Any other repair, or the relief of a full broker.
+    /// Any other repair, or a move off a full broker.
     Repair,
     /// A better layout.
     Balance,
@@ -101,7 +101,7 @@ impl Demand {
     pub(super) const SMALLEST: Demand =
         Demand { bytes: 0, slot_parts: 1, purpose: Purpose::Balance };
 
-    pub(super) fn new(input: &RepairInput, id: PartitionId, purpose: Purpose) -> Demand {
+    pub(super) fn new(input: &MoverInput, id: PartitionId, purpose: Purpose) -> Demand {
         let slot_parts = slot_parts(input.disks.reported_size(id));
         Demand { bytes: input.disks.needed_bytes(id), slot_parts, purpose }
     }
@@ -148,15 +148,14 @@ impl Receiver<'_> {
 }
 
 impl<'a> Receivers<'a> {
-    pub(super) fn new(input: &'a RepairInput, copies: &Copies, rules: Rules<'a>) -> Receivers<'a> {
-        let RepairInput { image, settings, brokers, disks, .. } = input;
+    pub(super) fn new(input: &'a MoverInput, moves: &Moves, rules: Rules<'a>) -> Receivers<'a> {
+        let MoverInput { image, settings, brokers, disks, .. } = input;
         let unmeasured = disks.unmeasured_bytes();
         let catch_up = disks.catch_up_bytes();
 
         let has_guard = settings.disk_reserve_percent > 0;
         let receiver = |registration: &'a BrokerRegistration| {
             let id = registration.id;
-            let used_parts = copies.used_parts.get(&id).copied().unwrap_or(0);
             let guarded = disks.measurement(id).filter(|_| has_guard);
             let room = guarded.map(|disk| Room {
                 free: disk.space.available_bytes.saturating_sub(*unmeasured.get(&id).unwrap_or(&0)),
@@ -167,37 +166,42 @@ impl<'a> Receivers<'a> {
 
             let receiver = Receiver {
                 registration,
-                stall_count: copies.stall_counts.get(&id).copied().unwrap_or(0),
+                stall_count: moves.stall_count(id),
                 weight: image.broker_settings(id).weight,
                 replica_count: image.topics().broker_counts(id).replicas,
-                free_parts: (settings.max_receiver_copies * PARTS_PER_SLOT)
-                    .saturating_sub(used_parts),
+                free_parts: settings.max_receiver_copies * PARTS_PER_SLOT,
                 disk_state: if has_guard { disks.state(id) } else { DiskState::Measured },
                 is_out_of_space: image.is_out_of_space(id),
                 room,
             };
             (id, receiver)
         };
-        let allowed = image.brokers().filter(|broker| may_receive(image, brokers, broker));
-        Receivers { input, rules, brokers: allowed.map(receiver).collect() }
+        let allowed = image.brokers().filter(|broker| image.may_receive_replicas(broker.id));
+        let mut receivers = Receivers { input, rules, brokers: allowed.map(receiver).collect() };
+
+        for (id, receiver, copy) in moves.running_copies(image) {
+            let size = disks.reported_size(id).map(|size| size.max(copy.largest_bytes()));
+            receivers.occupy(receiver, size);
+        }
+        receivers
     }
 
     /// A replica that the partition's reassignment is removing, and that can take the place of
     /// `from` without a copy, because it is in sync.
     pub(super) fn choose_removed(
         &mut self,
-        topic: &dyn TopicDescriber,
-        partition: &Partition,
+        candidate: &Candidate<'_>,
         from: NodeId,
         may_be_full: bool,
     ) -> Option<NodeId> {
+        let Candidate { topic, state: partition, .. } = *candidate;
         let input = self.input;
         let current = partition.target_replicas();
         let removed = partition.removing.iter().copied();
         let in_sync = removed.filter(|node| {
             partition.is_in_isr(*node)
                 && !input.is_leaving(partition, *node)
-                && (may_be_full || !input.is_relieved(*node))
+                && (may_be_full || !input.must_free_space(*node))
         });
         in_sync
             .min_by_key(|node| best_target(&mut self.rules, topic, &current, from, *node).1.count)
@@ -209,11 +213,11 @@ impl<'a> Receivers<'a> {
     /// If there is none.
     pub(super) fn choose(
         &mut self,
-        topic: &dyn TopicDescriber,
-        partition: &Partition,
+        candidate: &Candidate<'_>,
         from: NodeId,
         demand: Demand,
     ) -> Result<NodeId, Wait> {
+        let Candidate { topic, state: partition, .. } = *candidate;
         let input = self.input;
         let current = partition.target_replicas();
         let has_rules = self.rules.has_rules(topic);
@@ -260,35 +264,36 @@ impl<'a> Receivers<'a> {
             })
         });
 
-        let best = ranks.min();
-        match (best, silent) {
-            (Some(best), _) => Ok(best.id),
-            (None, _) if lacks_room => {
-                let details = format!("the replica on broker {from} needs {} bytes", demand.bytes);
-                Err(Wait { reason: WaitReason::NoRoom, details })
-            }
-            (None, Some(silent)) => {
-                let details =
-                    format!("broker {silent} could receive it, but reports no free space");
-                Err(Wait { reason: WaitReason::NoMeasurement, details })
-            }
-            (None, None) => {
-                let details = format!("the replica on broker {from} cannot move. {refusal}");
-                Err(Wait { reason: WaitReason::NoReceiver, details })
-            }
+        if let Some(best) = ranks.min() {
+            return Ok(best.id);
         }
+        let (reason, details) = match silent {
+            _ if lacks_room => (
+                WaitReason::NoRoom,
+                format!("the replica on broker {from} needs {} bytes", demand.bytes),
+            ),
+            Some(id) => (
+                WaitReason::NoMeasurement,
+                format!("broker {id} could receive it, but reports no free space"),
+            ),
+            None => (
+                WaitReason::NoReceiver,
+                format!("the replica on broker {from} cannot move. {refusal}"),
+            ),
+        };
+        Err(Wait { reason, details })
     }
 
     /// Whether any broker has the room to take so many bytes from a full broker.
-    pub(super) fn can_relieve(&self, bytes: u64) -> bool {
+    pub(super) fn has_room_for(&self, bytes: u64) -> bool {
         let demand = Demand { bytes, slot_parts: 0, purpose: Purpose::Repair };
         self.brokers.values().any(|receiver| receiver.has_room(demand))
     }
 
-    /// Lets a copy that the repair does not cover take its part of a slot.
-    pub(super) fn occupy(&mut self, id: NodeId, demand: Demand) {
+    /// Lets a copy in progress take its part of a slot.
+    pub(super) fn occupy(&mut self, id: NodeId, bytes: Option<u64>) {
         if let Some(receiver) = self.brokers.get_mut(&id) {
-            receiver.free_parts = receiver.free_parts.saturating_sub(demand.slot_parts);
+            receiver.free_parts = receiver.free_parts.saturating_sub(slot_parts(bytes));
         }
     }
 
@@ -322,18 +327,6 @@ impl<'a> Receivers<'a> {
         }
         Ok(())
     }
-}
-
-/// Whether the broker may receive replicas, now or after its restart.
-pub(super) fn may_receive(
-    image: &MetadataImage,
-    down: &DownBrokers,
-    broker: &BrokerRegistration,
-) -> bool {
-    broker.worker.is_none()
-        && broker.is_placeable()
-        && image.broker_mark(broker.id).is_none()
-        && !down.dead.contains(&broker.id)
 }
 
 /// The number of violations that a replacement among `replicas` must not exceed.

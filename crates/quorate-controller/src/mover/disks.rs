@@ -1,4 +1,4 @@
-//! What the repair knows about the space on brokers, and about the sizes of partitions.
+//! What the mover knows about the space on brokers, and about the sizes of partitions.
 //!
 //! A measurement is a second or more old, and many small copies can end within that time. So the
 //! room of a broker is its measured free space, minus:
@@ -7,10 +7,10 @@
 //! - the rest of each copy that has ended since the measurement;
 //! - each replica that it has lost with a disk, and that has no leader to copy from yet.
 //!
-//! Likewise, a full broker counts as relieved of the replicas that are leaving it, or that have
-//! left since the measurement.
+//! Likewise, the replicas that are leaving a full broker, or that have left since the measurement,
+//! count as free space.
 //!
-//! A controller sees the ends of copies only while it is active and the repair is on. It therefore
+//! A controller sees the ends of copies only while it is active and the mover is on. It therefore
 //! waits for a measurement from that time.
 
 use std::collections::BTreeMap;
@@ -222,10 +222,10 @@ impl Disks {
         leader.is_none_or(|leader| self.may_report_sizes(leader)).then_some(size)
     }
 
-    /// The size of a copy at the measurement of its receiver, or 0 if that is not known.
-    pub(super) fn copied_bytes(&self, id: PartitionId, receiver: NodeId) -> u64 {
-        let copy = self.measurement(receiver).and_then(|disk| disk.copies.get(&id));
-        copy.map_or(0, |copy| copy.bytes)
+    /// The size of a copy at the measurement of its receiver; `None` if that has no sizes.
+    pub(super) fn copied_bytes(&self, id: PartitionId, receiver: NodeId) -> Option<u64> {
+        let disk = self.measurement(receiver).filter(|disk| disk.has_sizes)?;
+        Some(disk.copies.get(&id).map_or(0, |copy| copy.bytes))
     }
 
     /// The room that a new replica of the partition needs at least.
@@ -235,7 +235,9 @@ impl Disks {
 
     /// For each broker, the bytes that its copies have added since its measurement, or will add.
     pub(super) fn unmeasured_bytes(&self) -> BTreeMap<NodeId, u64> {
-        let rest = |id, broker| self.needed_bytes(id).saturating_sub(self.copied_bytes(id, broker));
+        let rest = |id, broker| {
+            self.needed_bytes(id).saturating_sub(self.copied_bytes(id, broker).unwrap_or(0))
+        };
         let mut sums = self.recent.adding.sum(|id, broker| self.has_replica(id, broker), rest);
         for (broker, bytes) in self.lost_replicas() {
             let sum = sums.entry(broker).or_default();
