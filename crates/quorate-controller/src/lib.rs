@@ -97,6 +97,7 @@ mod acls;
 mod balancer;
 mod balancer_status;
 mod client_quotas;
+#[doc(alias = "ClusterControlManager")]
 pub mod cluster;
 mod configuration;
 mod context;
@@ -119,6 +120,7 @@ mod raft_controller;
 mod raft_recovery;
 pub mod records;
 mod rejection_log;
+#[doc(alias = "ReplicationControlManager")]
 pub mod replication;
 mod scram;
 pub mod shards;

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use crate::typed_table::MAX_KEY_BYTES;
 use crate::{TableKey, TableValue, Tables};
 
 /// The JSON of a string without its closing quote, with which the JSON of all longer strings
@@ -36,9 +37,9 @@ pub(crate) fn candidates<'a>(
     let in_order = tables.entries_from(table, &first, is_below_limit.clone());
 
     // These keys share a prefix with the end of the range, and then end or have an escape.
-    let prefixes = end
-        .into_iter()
-        .flat_map(|end| (0..=end.len()).filter_map(|length| end.get(..length)).map(open_json));
+    let prefixes = end.into_iter().flat_map(|end| {
+        (0..=end.len().min(MAX_KEY_BYTES)).filter_map(|length| end.get(..length)).map(open_json)
+    });
     let out_of_order = prefixes
         .flat_map(|prefix| [b"\"", b"\\"].map(|next| [&prefix[..], next].concat()))
         .flat_map(move |prefix| tables.entries_with_prefix(table, &prefix))

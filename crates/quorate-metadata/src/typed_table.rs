@@ -16,7 +16,7 @@ use crate::unknown_fields::with_unknown_fields;
 use crate::{Change, Delta, MetadataImage, TableError, TableKey, TableValue};
 
 /// The maximum size of an encoded key in bytes.
-const MAX_KEY_BYTES: usize = 4 * 1024;
+pub(crate) const MAX_KEY_BYTES: usize = 4 * 1024;
 
 /// The maximum size of an encoded value in bytes. A batch of the log or of a snapshot holds several
 /// values.

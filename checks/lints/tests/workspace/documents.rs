@@ -18,6 +18,7 @@ const FOREIGN_NAMES: &[&str] = &[
     "AWS_READ_TIMEOUT",
     "ClassNotFoundException",
     "ClientConfig::builder()",
+    "EnvironmentFile",
     "ErrorsPerSec",
     "EventQueueProcessingTimeMs",
     "LLVM_COV",
@@ -334,8 +335,10 @@ fn rustdoc_finds_each_of_kafkas_classes_on_the_type_that_the_book_names() {
         // The attributes of a type are in the same paragraph as its declaration.
         let files = tree::rust_files(&tree::root().join("crates").join(package).join("src"));
         let source: String = files.iter().map(|file| tree::read(file)).collect();
-        let declares =
-            |paragraph: &&str| paragraph.lines().any(|it| declared_name(it) == Some(name));
+        let module = format!("pub mod {name};");
+        let declares = |paragraph: &&str| {
+            paragraph.lines().any(|it| declared_name(it) == Some(name) || it == module)
+        };
         let item = source.split("\n\n").find(declares).unwrap_or_else(|| panic!("no type: {row}"));
 
         for class in classes.split(", ").filter(|class| *class != name) {

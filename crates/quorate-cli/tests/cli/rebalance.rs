@@ -616,7 +616,8 @@ fn health_names_an_empty_broker_and_a_continuous_run_leaves_the_rebalancing_to_t
     let _run = cluster.start_continuous("--controllers");
     cluster.wait_for_output("waiting for the controller");
 
-    let text = cluster.succeed("health");
-    assert!(text.contains("Broker 3 has no replicas. It is filled in "), "{text}");
+    let has_countdown =
+        || cluster.succeed("health").contains("Broker 3 has no replicas. It is filled in ");
+    assert!(wait_until(has_countdown), "{}", cluster.succeed("health"));
     assert_eq!(cluster.image().drain_progress(NodeId(3)).replicas, 0);
 }

@@ -50,7 +50,6 @@ use crate::{
 ///
 /// A new cluster gets the default `metadata.version`, and eligible leader replicas (KIP-966). The
 /// soft state is the [`ManagerState`].
-#[doc(alias = "ClusterControlManager", alias = "ReplicationControlManager")]
 pub struct ExtendedController<E> {
     cluster_id: String,
     node_id: NodeId,

@@ -111,8 +111,8 @@ mod tests {
     #[test]
     fn a_copy_follows_its_table() {
         // Each update has its second and the MiB on the receiver. The timeout is 10 s.
-        let table: [(&[(u64, u64)], CopyState, usize); 9] = [
-            (&[(9, 0)], Running, 0),
+        let table = [
+            (&[(9, 0)][..], Running, 0),
             (&[(10, 0)], Stalled, 1),
             (&[(5, 15), (10, 15)], Stalled, 1),
             (&[(5, 16), (14, 16)], Running, 0),

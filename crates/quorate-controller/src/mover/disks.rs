@@ -7,9 +7,6 @@
 //! - the rest of each copy that has ended since the measurement;
 //! - each replica that it has lost with a disk, and that has no leader to copy from yet.
 //!
-//! Likewise, the replicas that are leaving a full broker, or that have left since the measurement,
-//! count as free space.
-//!
 //! A controller sees the ends of copies only while it is active and the mover is on. It therefore
 //! waits for a measurement from that time.
 
@@ -32,22 +29,16 @@ const TAKE_BACK_MEMORY: Duration = Duration::from_secs(3600);
 pub(super) struct RecentChanges {
     /// The first record that this value has seen, and when.
     since: Option<(Offset, MonoTime)>,
-    adding: MovingReplicas,
-    removing: MovingReplicas,
+    /// The receivers of the reassignments in progress.
+    copies: BTreeMap<PartitionId, NodeList>,
+    /// The copies that have ended since the measurement of their receiver, or were given up.
+    ended: Vec<EndedCopy>,
     /// The least size of each copy that was taken back, and when that happened.
     taken_back: BTreeMap<PartitionId, (u64, MonoTime)>,
 }
 
-/// The replicas that reassignments add, or those that they remove.
-#[derive(Debug, Clone, Default)]
-struct MovingReplicas {
-    in_progress: BTreeMap<PartitionId, NodeList>,
-    /// Those whose move has ended since the measurement of their broker.
-    ended: Vec<EndedMove>,
-}
-
 #[derive(Debug, Clone, Copy)]
-struct EndedMove {
+struct EndedCopy {
     id: PartitionId,
     broker: NodeId,
     offset: Offset,
@@ -67,59 +58,10 @@ pub(super) enum DiskState {
 /// The input of one plan.
 #[derive(Debug)]
 pub(super) struct Disks {
-    image: MetadataImage,
-    reported: ReportedDisks,
-    recent: RecentChanges,
-    now: MonoTime,
-}
-
-impl MovingReplicas {
-    /// Handles a record at `offset` that sets the moving replicas of a partition.
-    fn set(&mut self, id: PartitionId, brokers: NodeList, offset: Offset, time: MonoTime) {
-        let earlier = self.in_progress.remove(&id).unwrap_or_default();
-        let ended = earlier.into_iter().filter(|broker| !brokers.contains(broker));
-        self.ended.extend(ended.map(|broker| EndedMove { id, broker, offset, time }));
-        if !brokers.is_empty() {
-            self.in_progress.insert(id, brokers);
-        }
-    }
-
-    fn forget_measured(&mut self, reported: &ReportedDisks, now: MonoTime) {
-        self.ended.retain(|ended| {
-            let disk = reported.get(ended.broker, now);
-            let is_measured = disk.is_some_and(|disk| disk.metadata_end > ended.offset);
-            !is_measured && now.since(ended.time) <= DiskReport::MAX_AGE
-        });
-    }
-
-    fn forget_topic(&mut self, topic: TopicId) {
-        let partitions = PartitionId::new(topic, 0)..=PartitionId::new(topic, i32::MAX);
-        while let Some((&id, _)) = self.in_progress.range(partitions.clone()).next() {
-            self.in_progress.remove(&id);
-        }
-    }
-
-    /// Sums `bytes` for each broker, over the moves in progress and the ended moves that
-    /// `has_happened` accepts. A move may also have been given up.
-    fn sum(
-        &self,
-        has_happened: impl Fn(PartitionId, NodeId) -> bool,
-        bytes: impl Fn(PartitionId, NodeId) -> u64,
-    ) -> BTreeMap<NodeId, u64> {
-        let in_progress = self.in_progress.iter();
-        let in_progress =
-            in_progress.flat_map(|(id, brokers)| brokers.iter().map(|broker| (*id, *broker)));
-        let ended = self.ended.iter().map(|ended| (ended.id, ended.broker));
-
-        let mut sums = BTreeMap::<NodeId, u64>::new();
-        for (id, broker) in
-            in_progress.chain(ended.filter(|(id, broker)| has_happened(*id, *broker)))
-        {
-            let sum = sums.entry(broker).or_default();
-            *sum = sum.saturating_add(bytes(id, broker));
-        }
-        sums
-    }
+    pub image: MetadataImage,
+    pub reported: ReportedDisks,
+    pub recent: RecentChanges,
+    pub now: MonoTime,
 }
 
 impl RecentChanges {
@@ -135,13 +77,15 @@ impl RecentChanges {
         if self.since.is_none() {
             self.since = Some((offset, now));
             for (id, partition) in image.topics().reassigning() {
-                self.adding.set(id, partition.adding, offset, now);
-                self.removing.set(id, partition.removing, offset, now);
+                self.copies.insert(id, partition.adding);
             }
         }
 
-        self.adding.forget_measured(reported, now);
-        self.removing.forget_measured(reported, now);
+        self.ended.retain(|ended| {
+            let disk = reported.get(ended.broker, now);
+            let is_measured = disk.is_some_and(|disk| disk.metadata_end > ended.offset);
+            !is_measured && now.since(ended.time) <= DiskReport::MAX_AGE
+        });
         self.taken_back.retain(|_, (_, time)| now.since(*time) < TAKE_BACK_MEMORY);
     }
 
@@ -150,44 +94,33 @@ impl RecentChanges {
         id: PartitionId,
         change: &PartitionChangeRecord,
         offset: Offset,
-        now: MonoTime,
+        time: MonoTime,
     ) {
-        let fields = [
-            (&mut self.adding, &change.adding_replicas),
-            (&mut self.removing, &change.removing_replicas),
-        ];
-        for (moving, field) in fields {
-            if let Some(brokers) = field.as_ref().filter(|_| self.since.is_some()) {
-                moving.set(id, brokers.iter().copied().map(NodeId).collect(), offset, now);
-            }
+        let Some(adding) = change.adding_replicas.as_ref().filter(|_| self.since.is_some()) else {
+            return;
+        };
+        let earlier = self.copies.remove(&id).unwrap_or_default();
+        let ended = earlier.into_iter().filter(|broker| !adding.contains(&broker.0));
+        self.ended.extend(ended.map(|broker| EndedCopy { id, broker, offset, time }));
+        if !adding.is_empty() {
+            self.copies.insert(id, adding.iter().copied().map(NodeId).collect());
         }
     }
 
-    pub(super) fn on_topic_removed(&mut self, topic: TopicId) {
-        self.adding.forget_topic(topic);
-        self.removing.forget_topic(topic);
+    pub(super) fn forget_topic(&mut self, topic: TopicId) {
+        let partitions = PartitionId::new(topic, 0)..=PartitionId::new(topic, i32::MAX);
+        while let Some((&id, _)) = self.copies.range(partitions.clone()).next() {
+            self.copies.remove(&id);
+        }
     }
 
     pub(super) fn on_taken_back(&mut self, id: PartitionId, bytes: u64, now: MonoTime) {
-        let earlier = self.taken_back_bytes(id).unwrap_or(0);
+        let (earlier, _) = *self.taken_back.entry(id).or_default();
         self.taken_back.insert(id, (bytes.max(earlier), now));
-    }
-
-    fn taken_back_bytes(&self, id: PartitionId) -> Option<u64> {
-        self.taken_back.get(&id).map(|(bytes, _)| *bytes)
     }
 }
 
 impl Disks {
-    pub(super) fn new(
-        image: &MetadataImage,
-        reported: &ReportedDisks,
-        recent: &RecentChanges,
-        now: MonoTime,
-    ) -> Disks {
-        Disks { image: image.clone(), reported: reported.clone(), recent: recent.clone(), now }
-    }
-
     pub(super) fn state(&self, broker: NodeId) -> DiskState {
         let (first_offset, since) = self.recent.since.unwrap_or_default();
         let is_new = self.now.since(since) <= DiskReport::MAX_AGE;
@@ -224,22 +157,31 @@ impl Disks {
 
     /// The size of a copy at the measurement of its receiver; `None` if that has no sizes.
     pub(super) fn copied_bytes(&self, id: PartitionId, receiver: NodeId) -> Option<u64> {
-        let disk = self.measurement(receiver).filter(|disk| disk.has_sizes)?;
-        Some(disk.copies.get(&id).map_or(0, |copy| copy.bytes))
+        let disk = self.measurement(receiver)?;
+        let bytes = disk.copies.get(&id).map_or(0, |copy| copy.bytes);
+        (disk.has_sizes || bytes > 0).then_some(bytes)
     }
 
     /// The room that a new replica of the partition needs at least.
     pub(super) fn needed_bytes(&self, id: PartitionId) -> u64 {
-        self.reported_size(id).max(self.recent.taken_back_bytes(id)).unwrap_or(0)
+        let taken_back = self.recent.taken_back.get(&id).map(|(bytes, _)| *bytes);
+        self.reported_size(id).max(taken_back).unwrap_or(0)
     }
 
     /// For each broker, the bytes that its copies have added since its measurement, or will add.
     pub(super) fn unmeasured_bytes(&self) -> BTreeMap<NodeId, u64> {
-        let rest = |id, broker| {
-            self.needed_bytes(id).saturating_sub(self.copied_bytes(id, broker).unwrap_or(0))
+        let RecentChanges { copies, ended, .. } = &self.recent;
+        let running = copies.iter().flat_map(|(id, brokers)| brokers.iter().map(|to| (*id, *to)));
+        let ended = ended.iter().map(|copy| (copy.id, copy.broker));
+        let has_replica = |(id, to): &_| {
+            self.image.topics().partition(*id).is_some_and(|state| state.has_replica(*to))
         };
-        let mut sums = self.recent.adding.sum(|id, broker| self.has_replica(id, broker), rest);
-        for (broker, bytes) in self.lost_replicas() {
+        let rests = running.chain(ended.filter(has_replica)).map(|(id, to)| {
+            (to, self.needed_bytes(id).saturating_sub(self.copied_bytes(id, to).unwrap_or(0)))
+        });
+
+        let mut sums = BTreeMap::<NodeId, u64>::new();
+        for (broker, bytes) in rests.chain(self.lost_replicas()) {
             let sum = sums.entry(broker).or_default();
             *sum = sum.saturating_add(bytes);
         }
@@ -274,13 +216,6 @@ impl Disks {
         lost
     }
 
-    /// For each broker, the bytes that it has removed since its measurement, or will remove.
-    pub(super) fn leaving_bytes(&self) -> BTreeMap<NodeId, u64> {
-        self.recent
-            .removing
-            .sum(|id, broker| !self.has_replica(id, broker), |id, _| self.needed_bytes(id))
-    }
-
     /// For each broker, the most that it must still fetch for the replicas that it has outside the
     /// ISR, apart from its copies. A broker with a new disk reports all that as free.
     pub(super) fn catch_up_bytes(&self) -> BTreeMap<NodeId, u64> {
@@ -312,9 +247,5 @@ impl Disks {
         let replicas =
             self.image.topics().replicas_on(broker.id).filter(|(_, partition)| fetches(partition));
         replicas.map(|(id, _)| self.needed_bytes(id)).fold(0, u64::saturating_add)
-    }
-
-    fn has_replica(&self, id: PartitionId, broker: NodeId) -> bool {
-        self.image.topics().partition(id).is_some_and(|partition| partition.has_replica(broker))
     }
 }

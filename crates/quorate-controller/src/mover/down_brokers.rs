@@ -10,8 +10,9 @@
 //!    replaced.
 //! 3. **Dead, draining and unregistered brokers do not count towards an outage.** Otherwise two
 //!    deaths in a row would stop the repair for good. A drain is thus the operator's override.
-//! 4. **A death is stored in the metadata.** Otherwise a new active controller would stop the
-//!    repair for the whole delay, and could take old deaths for an outage.
+//! 4. **A death is stored as the broker's `quorate.dead`,** which no client can change. Otherwise a
+//!    new active controller would stop the repair for the whole delay, and could take old deaths
+//!    for an outage.
 //! 5. **A running broker loses its offline replicas once it has had replicas out of sync for the
 //!    delay.** A replica that only lags stays: it may be filling a new disk, and a move would add
 //!    to an overload.
@@ -19,7 +20,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_metadata::balancing::BrokerMark;
+use quorate_metadata::balancing::{BalancerSettings, BrokerMark};
 use quorate_metadata::{MetadataImage, Partition};
 use quorate_types::{MonoTime, NodeId};
 
@@ -53,7 +54,7 @@ pub(super) struct DownBrokers {
     pub lagging: BTreeSet<NodeId>,
     /// The brokers that have run for the delay.
     pub long_running: BTreeSet<NodeId>,
-    /// The other running brokers that have no replicas, with the rest of their delay.
+    /// The other running brokers without replicas, with the time until the rebalancing fills them.
     pub fill_countdowns: BTreeMap<NodeId, Duration>,
     /// The brokers that make up an outage, if there is one.
     pub outage: Vec<NodeId>,
@@ -62,24 +63,19 @@ pub(super) struct DownBrokers {
 }
 
 impl DownBrokers {
-    /// Whether the replica on `node` has to leave.
+    /// Whether the replica on `node` has to leave, with its broker or by rule 5.
     pub(super) fn is_leaving(
         &self,
         image: &MetadataImage,
-        partition: &Partition,
+        state: &Partition,
         node: NodeId,
     ) -> bool {
-        self.leaving.contains(&node) || self.is_lost(image, partition, node)
-    }
-
-    /// Rule 5. A placeholder stands for a new disk, which is online.
-    fn is_lost(&self, image: &MetadataImage, partition: &Partition, node: NodeId) -> bool {
-        self.lagging.contains(&node)
-            && image.broker(node).zip(partition.directory(node)).is_some_and(
-                |(broker, directory)| {
-                    !directory.is_placeholder() && !broker.has_online_dir(directory)
-                },
-            )
+        // A placeholder stands for a new disk, which is online.
+        let is_offline = || {
+            let known = image.broker(node).zip(state.directory(node));
+            known.is_some_and(|(broker, dir)| !dir.is_placeholder() && !broker.has_online_dir(dir))
+        };
+        self.leaving.contains(&node) || (self.lagging.contains(&node) && is_offline())
     }
 }
 
@@ -93,9 +89,10 @@ impl DownClocks {
     pub(super) fn update(
         &mut self,
         image: &MetadataImage,
+        settings: &BalancerSettings,
         now: MonoTime,
-        delay: Duration,
     ) -> DownBrokers {
+        let delay = settings.replace_after.unwrap_or(Duration::MAX);
         let holders = image.topics().replica_holders().filter(|id| has_replicas(image, *id));
         let holders: BTreeSet<NodeId> = holders.collect();
         let is_draining = |id| image.broker_mark(id) == Some(BrokerMark::Drain);
@@ -156,7 +153,7 @@ impl DownClocks {
         for (&id, &since) in &self.running_since {
             if now.since(since) >= delay {
                 brokers.long_running.insert(id);
-            } else if !holders.contains(&id) {
+            } else if !holders.contains(&id) && settings.is_rebalancing() {
                 brokers.fill_countdowns.insert(id, delay - now.since(since));
             }
         }

@@ -4,8 +4,9 @@
 //! of its average, because its disk may be full of other files. A broker with several directories
 //! keeps all, because its report does not say which replicas are in the full one.
 //!
-//! Some storages, such as RocksDB and ZFS, free their space late. So that their brokers do not give
-//! up too much, the bytes of a removed replica count as free under two conditions:
+//! A measurement is a second or more old, and some storages, such as RocksDB and ZFS, free their
+//! space late. So that their brokers do not give up too much, the bytes of a removed replica count
+//! as free under two conditions:
 //!
 //! 1. **The bytes that no replica explains are higher by as much as before the removal.** Otherwise
 //!    the space has returned, and growing partitions have taken it.
@@ -88,7 +89,13 @@ fn unexplained_bytes(input: &MoverInput, broker: NodeId) -> i128 {
 
 /// The full brokers, each with its used bytes and the bytes that it must still give up.
 pub(super) fn full_brokers(input: &MoverInput, freed: &FreedSpace) -> Vec<(NodeId, u64, u64)> {
-    let leaving_bytes = input.disks.leaving_bytes();
+    let mut leaving_bytes = BTreeMap::<NodeId, u64>::new();
+    for (id, partition) in input.image.topics().reassigning() {
+        for source in partition.removing {
+            let sum = leaving_bytes.entry(source).or_default();
+            *sum = sum.saturating_add(input.disks.needed_bytes(id));
+        }
+    }
     let single = input.image.brokers().filter(|broker| broker.directories.len() <= 1);
     let measured = single.filter(|broker| input.disks.state(broker.id) == DiskState::Measured);
 

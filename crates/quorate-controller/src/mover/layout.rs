@@ -24,6 +24,8 @@
 //! - **Their copies have no timeout.** The partition lacks no replica, and a copy without visible
 //!   progress would be restarted for ever. If the receiver dies or is drained, the repair takes
 //!   over.
+//! - **A repair does not wait for them,** so a receiver can make twice as many copies as usual.
+//! - **The new replica takes the position of the old one,** so leaders balance only on average.
 //! - **They look at a [sample](Sample) of the partitions,** so a plan costs the same in any
 //!   cluster.
 
@@ -209,7 +211,7 @@ impl<'a, 'b> LayoutPlanner<'a, 'b> {
 
     fn group_receivers(&mut self) {
         let MoverInput { image, brokers, disks, .. } = self.input;
-        for (id, receiver, _) in self.plan.memory.moves.copies(false) {
+        for (id, receiver, _) in self.plan.memory.moves.observed_copies() {
             self.receivers.occupy(receiver, disks.reported_size(id));
         }
 
@@ -258,9 +260,8 @@ impl<'a, 'b> LayoutPlanner<'a, 'b> {
     }
 
     fn improve(&mut self, partition: &Candidate<'_>) -> bool {
-        let has_rules = self.receivers.rules.has_rules(partition.topic);
         let replicas = &partition.state.replicas;
-        let current = self.score(partition, has_rules, (replicas[0], replicas[0]));
+        let current = self.score(partition, (replicas[0], replicas[0]));
         if current.is_perfect(replicas.len()) || !self.may_move(partition) {
             return false;
         }
@@ -270,7 +271,7 @@ impl<'a, 'b> LayoutPlanner<'a, 'b> {
         let mut replacements = Vec::new();
         for to in self.free_receivers(partition.state, demand, |_| true) {
             for &from in replicas {
-                let score = self.score(partition, has_rules, (from, to));
+                let score = self.score(partition, (from, to));
                 let load = |id| self.loads.get(&id).map(|load| load.per_weight());
                 replacements.push((score, load(to), Reverse(load(from)), (from, to)));
             }
@@ -323,10 +324,9 @@ impl<'a, 'b> LayoutPlanner<'a, 'b> {
             return false;
         }
 
-        let has_rules = self.receivers.rules.has_rules(partition.topic);
-        let current = self.score(partition, has_rules, (from, from));
+        let current = self.score(partition, (from, from));
         let is_no_worse =
-            |to: &NodeId| self.score(partition, has_rules, (from, *to)).is_no_worse_than(&current);
+            |to: &NodeId| self.score(partition, (from, *to)).is_no_worse_than(&current);
         receivers.into_iter().find(is_no_worse).is_some_and(|to| {
             self.may_move(partition)
                 && self.add_move(partition, (from, to), demand, MoveReason::Load)
@@ -353,14 +353,8 @@ impl<'a, 'b> LayoutPlanner<'a, 'b> {
 
     /// The score of the partition after `to` has taken the place of `from`. Both may be the same
     /// broker. The replicas count in their best order, because a wrong order needs no copy.
-    fn score(
-        &mut self,
-        candidate: &Candidate<'_>,
-        has_rules: bool,
-        pair: (NodeId, NodeId),
-    ) -> Score {
-        let Candidate { topic, state: partition, .. } = *candidate;
-        let (from, to) = pair;
+    fn score(&mut self, candidate: &Candidate<'_>, (from, to): (NodeId, NodeId)) -> Score {
+        let Candidate { topic, state: partition, has_rules, .. } = *candidate;
         self.evaluations += 1;
         let violations = match has_rules {
             true => best_target(&mut self.receivers.rules, topic, &partition.replicas, from, to).1,
@@ -385,10 +379,8 @@ impl<'a, 'b> LayoutPlanner<'a, 'b> {
         action: impl FnOnce(&mut Self, &Candidate<'_>) -> bool,
     ) -> bool {
         let input = self.input;
-        let Some(topic) = input.image.topics().by_id(id.topic) else {
-            return false;
-        };
-        let Some(partition) = topic.partition(id.index) else {
+        let topics = input.image.topics();
+        let Some((topic, partition)) = topics.by_id(id.topic).zip(topics.partition(id)) else {
             return false;
         };
         if partition.leader.is_none()
@@ -403,8 +395,11 @@ impl<'a, 'b> LayoutPlanner<'a, 'b> {
 
         // A placer that panics for one topic must not stop the moves of the other topics.
         let topic = self.context.describe_topic(&input.image, topic.name());
-        let candidate = Candidate { id, state: &partition, topic: &topic };
-        catch_panic(|| action(self, &candidate)).unwrap_or_else(|panic| {
+        let result = catch_panic(|| {
+            let has_rules = self.receivers.rules.has_rules(&topic);
+            action(self, &Candidate { id, state: &partition, topic: &topic, has_rules })
+        });
+        result.unwrap_or_else(|panic| {
             self.failed_topics.insert(id.topic);
             let failure = shorten(&format!("for {}, it {panic}", topic.name()));
             self.plan.status.rebalancing.placer_failure = Some(failure);
@@ -413,7 +408,7 @@ impl<'a, 'b> LayoutPlanner<'a, 'b> {
     }
 
     /// The conditions that cost more, and so are checked only for a partition that should move.
-    fn may_move(&self, &Candidate { id, state, topic }: &Candidate<'_>) -> bool {
+    fn may_move(&self, &Candidate { id, state, topic, .. }: &Candidate<'_>) -> bool {
         let min_isr = self.context.min_isr(&self.input.image, topic.name());
         let disks = &self.input.disks;
         disks.reported_size(id).is_some()

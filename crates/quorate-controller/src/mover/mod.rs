@@ -10,13 +10,13 @@
 //! | Question | Module |
 //! |---|---|
 //! | Which brokers are dead, and which replicas must leave? | [`down_brokers`] |
-//! | Which reassignments is the mover responsible for? | [`moves`] |
+//! | Which reassignments does the mover manage, and with which timeouts? | [`moves`] |
 //! | Has a copy stalled? | [`copy`] |
 //! | How much room will a broker have? | [`disks`] |
 //! | Which replica is replaced next, and which copy is taken back? | [`plan`] |
-//! | Which broker receives a replica? | [`receivers`] |
+//! | Which broker receives a replica that must move? | [`receivers`] |
 //! | Which replicas leave a full broker? | [`full_brokers`] |
-//! | Which other moves improve the layout? | [`layout`] |
+//! | Which other moves improve the layout, and to where? | [`layout`] |
 //! | Is a planned change still right when its plan has ended? | [`Mover::update`] |
 //!
 //! # Rules
@@ -42,7 +42,6 @@ mod task;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_metadata::balancing::BalancerSettings;
 use quorate_metadata::{MetadataImage, NodeList, Partition, PartitionId};
@@ -73,12 +72,8 @@ struct Cluster<'a> {
 /// A change of the metadata.
 enum Action {
     DeclareDead(NodeId),
-    /// Reassigns the partition to `target`, in which another replica has the place of `replaced`.
-    Replace {
-        id: PartitionId,
-        replaced: NodeId,
-        target: NodeList,
-    },
+    /// Reassigns the partition to a list in which another replica has the place of this broker's.
+    Reassign(PartitionId, NodeId, NodeList),
     /// Completes a reassignment that waits for no replica.
     Complete(PartitionId),
 }
@@ -93,7 +88,7 @@ struct Decisions {
 }
 
 #[derive(Debug, Default)]
-struct Mover {
+pub(crate) struct Mover {
     clocks: DownClocks,
     brokers: DownBrokers,
     recent: RecentChanges,
@@ -106,7 +101,7 @@ struct Mover {
 
 impl Mover {
     /// Notes the changes that a plan could miss, because a later record can hide them.
-    fn on_record_appended(
+    pub(crate) fn on_record_appended(
         &mut self,
         image: &MetadataImage,
         record: &MetadataRecord,
@@ -126,21 +121,14 @@ impl Mover {
                 }
                 self.recent.on_partition_changed(id, change, offset, now);
             }
-            MetadataRecord::RemoveTopic(topic) => {
-                self.recent.on_topic_removed(TopicId(topic.topic_id))
-            }
+            MetadataRecord::RemoveTopic(topic) => self.recent.forget_topic(TopicId(topic.topic_id)),
             _ => {}
         }
     }
 
     /// Advances the clocks, and checks the changes of a plan that has just ended.
-    fn update(
-        &mut self,
-        cluster: &Cluster<'_>,
-        delay: Duration,
-        plan: Option<MoverPlan>,
-    ) -> Decisions {
-        let mut decisions = self.update_brokers(cluster, delay);
+    fn update(&mut self, cluster: &Cluster<'_>, plan: Option<MoverPlan>) -> Decisions {
+        let mut decisions = self.update_brokers(cluster);
         let Some(plan) = plan else {
             return decisions;
         };
@@ -151,42 +139,39 @@ impl Mover {
         let mut taken_back = Vec::new();
         for PlannedChange { id, partition_epoch, change } in plan.changes {
             let partition = cluster.image.topics().partition(id);
-            let unchanged =
-                partition.filter(|partition| partition.partition_epoch == partition_epoch);
-            let action = unchanged.and_then(|partition| match change {
-                Change::Replace { from, to, reason } => {
+            let unchanged = partition.filter(|state| state.partition_epoch == partition_epoch);
+            match (change, unchanged) {
+                (Change::Replace { from, to, reason }, unchanged) => {
                     let planned = Move { topic: id.topic, partition: id.index, from, to, reason };
-                    let target = self.start_move(cluster, &partition, planned)?;
-                    decisions.started.push(planned);
-                    Some(Action::Replace { id, replaced: from, target })
+                    match unchanged.and_then(|state| self.start_move(cluster, &state, planned)) {
+                        Some(target) => {
+                            decisions.started.push(planned);
+                            decisions.actions.push(Action::Reassign(id, from, target));
+                        }
+                        None => decisions.dropped_count += 1,
+                    }
                 }
-                Change::TakeBack { receiver, bytes } => {
+                (Change::TakeBack { receiver, bytes }, Some(state)) => {
                     self.recent.on_taken_back(id, bytes, cluster.now);
                     taken_back.push((id, receiver));
-                    Some(Action::Replace {
+                    decisions.actions.push(Action::Reassign(
                         id,
-                        replaced: receiver,
-                        target: take_back(&partition, receiver),
-                    })
+                        receiver,
+                        take_back(&state, receiver),
+                    ));
                 }
-                Change::Complete => Some(Action::Complete(id)),
-            });
-
-            match action {
-                Some(action) => decisions.actions.push(action),
-                None => {
-                    decisions.dropped_count += usize::from(matches!(change, Change::Replace { .. }))
-                }
+                (Change::Complete, Some(_)) => decisions.actions.push(Action::Complete(id)),
+                (_, None) => {}
             }
         }
         decisions.events.extend(BalancerEvent::for_take_backs(cluster.image, &taken_back));
         decisions
     }
 
-    fn update_brokers(&mut self, cluster: &Cluster<'_>, delay: Duration) -> Decisions {
-        let image = cluster.image;
+    fn update_brokers(&mut self, cluster: &Cluster<'_>) -> Decisions {
+        let Cluster { image, settings, now, .. } = *cluster;
         let earlier =
-            std::mem::replace(&mut self.brokers, self.clocks.update(image, cluster.now, delay));
+            std::mem::replace(&mut self.brokers, self.clocks.update(image, settings, now));
         let died = self.brokers.dead.iter().copied().filter(|id| !image.is_dead(*id));
         let actions = died.clone().map(Action::DeclareDead).collect();
 
@@ -242,8 +227,9 @@ impl Mover {
             return None;
         }
 
-        let gives_up_running = partition.is_reassigning() && active.get(from).is_some();
-        Arc::make_mut(&mut self.memory).moves.on_started(planned, gives_up_running, now);
+        // The copy on a running receiver is given up only because it has stalled, or must leave.
+        let doubles_timeout = partition.is_reassigning() && active.get(from).is_some();
+        Arc::make_mut(&mut self.memory).moves.on_started(planned, doubles_timeout, now);
         Some(target)
     }
 
@@ -259,18 +245,20 @@ impl Mover {
     }
 
     fn plan_input(&mut self, cluster: &Cluster<'_>) -> MoverInput {
+        let Cluster { image, settings, managers, now, .. } = *cluster;
+        let (reported, recent) = (managers.disks.clone(), self.recent.clone());
         MoverInput {
-            disks: Disks::new(cluster.image, &cluster.managers.disks, &self.recent, cluster.now),
-            image: cluster.image.clone(),
-            now: cluster.now,
-            settings: cluster.settings.clone(),
+            disks: Disks { image: image.clone(), reported, recent, now },
+            image: image.clone(),
+            now,
+            settings: settings.clone(),
             brokers: self.brokers.clone(),
             memory: self.memory.clone(),
             ended: std::mem::take(&mut self.ended),
         }
     }
 
-    fn status(&self, image: &MetadataImage, settings: &BalancerSettings) -> RepairStatus {
+    fn status(&self, image: &MetadataImage) -> RepairStatus {
         let DownBrokers { leaving, outage, countdowns, fill_countdowns, .. } = &self.brokers;
         let replicas_on = |id: &NodeId| image.topics().broker_counts(*id).replicas;
         RepairStatus {
@@ -280,11 +268,7 @@ impl Mover {
             outage: outage.clone(),
             outage_replicas: outage.iter().map(replicas_on).sum(),
             countdowns: countdowns.clone(),
-            fill_countdowns: if settings.is_rebalancing() {
-                fill_countdowns.clone()
-            } else {
-                Default::default()
-            },
+            fill_countdowns: fill_countdowns.clone(),
             ..self.planned.clone()
         }
     }

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_metadata::balancing::BalancerSettings;
-use quorate_metadata::{MetadataImage, PartitionId};
+use quorate_metadata::{PartitionId, Topics};
 use quorate_placement::balancer::{Move, MoveReason};
 use quorate_types::{MonoTime, NodeId};
 
@@ -40,9 +40,8 @@ const LAST_REPLICA_TIMEOUT: Duration = Duration::from_secs(60);
 enum MoveState {
     #[default]
     Observed,
-    Managed {
-        doublings: u32,
-    },
+    /// With the number of times that the timeout has doubled.
+    Managed(u32),
 }
 
 /// The reassignment of one partition.
@@ -59,29 +58,20 @@ impl ReplicaMove {
         self.state != MoveState::Observed
     }
 
-    fn manage(&mut self, gives_up_running: bool) {
-        let doublings = match self.state {
-            MoveState::Managed { doublings } => doublings,
-            MoveState::Observed => {
-                // These copies had no timeout so far, so their time begins now.
-                self.copies.clear();
-                0
-            }
-        };
-        self.state = MoveState::Managed { doublings: doublings + u32::from(gives_up_running) };
+    fn manage(&mut self) {
+        if !self.is_managed() {
+            // These copies had no timeout so far, so their time begins now.
+            self.copies.clear();
+            self.state = MoveState::Managed(0);
+        }
     }
 
-    /// Rules 1 and 2.
-    fn timeout(
-        &self,
-        settings: &BalancerSettings,
-        is_measured: bool,
-        has_last_replica: bool,
-    ) -> Duration {
-        let MoveState::Managed { doublings } = self.state else {
+    /// Rules 1 and 2. An urgent move has one replica left.
+    fn timeout(&self, settings: &BalancerSettings, is_measured: bool, is_urgent: bool) -> Duration {
+        let MoveState::Managed(doublings) = self.state else {
             return settings.copy_timeout();
         };
-        let first = match (is_measured, has_last_replica) {
+        let first = match (is_measured, is_urgent) {
             (false, _) => settings.copy_timeout(),
             (true, false) => settings.measured_copy_timeout(),
             (true, true) => settings.measured_copy_timeout().min(LAST_REPLICA_TIMEOUT),
@@ -122,20 +112,23 @@ impl Moves {
         self.managed_copy(id, receiver).is_some_and(|copy| copy.state() == CopyState::Stalled)
     }
 
-    /// The copies of the managed moves, or those of the observed moves.
-    pub(super) fn copies(&self, is_managed: bool) -> impl Iterator<Item = LocatedCopy<'_>> {
+    pub(super) fn managed_copies(&self) -> impl Iterator<Item = LocatedCopy<'_>> {
+        self.copies(true)
+    }
+
+    pub(super) fn observed_copies(&self) -> impl Iterator<Item = LocatedCopy<'_>> {
+        self.copies(false)
+    }
+
+    fn copies(&self, is_managed: bool) -> impl Iterator<Item = LocatedCopy<'_>> {
         let moves = self.moves.iter().filter(move |(_, found)| found.is_managed() == is_managed);
         moves.flat_map(|(id, found)| found.copies.iter().map(|(to, copy)| (*id, *to, copy)))
     }
 
     /// The managed copies that take a slot. A copy without a leader may never end either.
-    pub(super) fn running_copies(
-        &self,
-        image: &MetadataImage,
-    ) -> impl Iterator<Item = LocatedCopy<'_>> {
-        let has_leader =
-            |id| image.topics().partition(id).is_some_and(|state| state.leader.is_some());
-        self.copies(true)
+    pub(super) fn running_copies(&self, topics: &Topics) -> impl Iterator<Item = LocatedCopy<'_>> {
+        let has_leader = |id| topics.partition(id).is_some_and(|state| state.leader.is_some());
+        self.managed_copies()
             .filter(move |(id, _, copy)| copy.state() == CopyState::Running && has_leader(*id))
     }
 
@@ -149,11 +142,14 @@ impl Moves {
 
     /// Follows a move at once, because its reason may be gone or its copy finished before the next
     /// plan.
-    pub(super) fn on_started(&mut self, started: Move, gives_up_running: bool, now: MonoTime) {
+    pub(super) fn on_started(&mut self, started: Move, doubles_timeout: bool, now: MonoTime) {
         let entry =
             self.moves.entry(PartitionId::new(started.topic, started.partition)).or_default();
         if matches!(started.reason, MoveReason::Repair | MoveReason::FullDisk) {
-            entry.manage(gives_up_running);
+            entry.manage();
+            if doubles_timeout && let MoveState::Managed(doublings) = &mut entry.state {
+                *doublings += 1;
+            }
             entry.copies.insert(started.to, CopyProgress::new(now));
         }
         if started.reason != MoveReason::Repair {
@@ -171,31 +167,26 @@ impl Moves {
         for (id, partition) in image.topics().reassigning() {
             let earlier = self.moves.get(&id).filter(|_| !input.ended.contains(&id));
             let mut current = earlier.cloned().unwrap_or_default();
+            let mut moving = partition.adding.iter().chain(&partition.removing);
             if partition.replicas.iter().any(|node| input.is_leaving(&partition, *node))
-                || partition
-                    .adding
-                    .iter()
-                    .chain(&partition.removing)
-                    .any(|node| input.must_free_space(*node))
+                || moving.any(|node| input.must_free_space(*node))
             {
-                current.manage(false);
+                current.manage();
             }
 
             let awaited = awaited_replicas(&partition);
-            let is_shown =
+            let is_observed =
                 current.reason.is_some() || (settings.is_rebalancing() && !awaited.is_empty());
-            if !(current.is_managed() || is_shown) || is_single_owner(image, id.topic) {
+            if !(current.is_managed() || is_observed) || is_single_owner(image, id.topic) {
                 continue;
             }
 
-            let has_last_replica =
-                partition.isr.len() == 1 && partition.target_replicas().len() >= 3;
+            let is_urgent = partition.isr.len() == 1 && partition.target_replicas().len() >= 3;
             let mut known = std::mem::take(&mut current.copies);
             for receiver in awaited {
                 let mut copy = known.remove(&receiver).unwrap_or(CopyProgress::new(*now));
                 let bytes = input.disks.copied_bytes(id, receiver);
-                let timeout =
-                    |is_measured| current.timeout(settings, is_measured, has_last_replica);
+                let timeout = |is_measured| current.timeout(settings, is_measured, is_urgent);
                 if copy.update(*now, bytes, partition.leader.is_some(), timeout)
                     && current.is_managed()
                 {
@@ -216,7 +207,7 @@ impl Moves {
         let mut stall_counts = self.stall_counts.clone();
         stall_counts.retain(|broker, _| is_recent && input.image.broker(*broker).is_some());
 
-        for (id, receiver, _) in self.copies(true) {
+        for (id, receiver, _) in self.managed_copies() {
             if input.image.topics().partition(id).is_some_and(|state| state.is_in_isr(receiver)) {
                 stall_counts.remove(&receiver);
             }
@@ -238,15 +229,15 @@ mod tests {
         // Each start has its reason, and whether it gives up a running receiver.
         let table: [(&[(MoveReason, bool)], _, _); 6] = [
             (&[(Load, false)], Observed, Some(Load)),
-            (&[(Repair, false)], Managed { doublings: 0 }, None),
-            (&[(FullDisk, false)], Managed { doublings: 0 }, Some(FullDisk)),
-            (&[(Rule, false), (Repair, false)], Managed { doublings: 0 }, Some(Rule)),
-            (&[(Repair, false), (Repair, true), (Repair, false)], Managed { doublings: 1 }, None),
-            (&[(Repair, false), (Repair, true), (Repair, true)], Managed { doublings: 2 }, None),
+            (&[(Repair, false)], Managed(0), None),
+            (&[(FullDisk, false)], Managed(0), Some(FullDisk)),
+            (&[(Rule, false), (Repair, false)], Managed(0), Some(Rule)),
+            (&[(Repair, false), (Repair, true), (Repair, false)], Managed(1), None),
+            (&[(Repair, false), (Repair, true), (Repair, true)], Managed(2), None),
         ];
         for (starts, state, reason) in table {
             let mut moves = Moves::default();
-            for &(reason, gives_up_running) in starts {
+            for &(reason, doubles_timeout) in starts {
                 let started = Move {
                     topic: TopicId(Uuid::ZERO),
                     partition: 0,
@@ -254,7 +245,7 @@ mod tests {
                     to: NodeId(2),
                     reason,
                 };
-                moves.on_started(started, gives_up_running, MonoTime::ZERO);
+                moves.on_started(started, doubles_timeout, MonoTime::ZERO);
             }
             let found = moves.moves.values().next().unwrap();
             assert_eq!((found.state, found.reason), (state, reason), "{starts:?}");
@@ -269,11 +260,11 @@ mod tests {
         // The flags say whether the copy is measured, and whether one replica is left.
         for (state, flags, expected) in [
             (Observed, (true, true), usual),
-            (Managed { doublings: 0 }, (false, true), usual),
-            (Managed { doublings: 0 }, (true, false), measured),
-            (Managed { doublings: 0 }, (true, true), LAST_REPLICA_TIMEOUT),
-            (Managed { doublings: 2 }, (true, false), measured * 4),
-            (Managed { doublings: 99 }, (false, false), usual * u32::MAX),
+            (Managed(0), (false, true), usual),
+            (Managed(0), (true, false), measured),
+            (Managed(0), (true, true), LAST_REPLICA_TIMEOUT),
+            (Managed(2), (true, false), measured * 4),
+            (Managed(99), (false, false), usual * u32::MAX),
         ] {
             let found = ReplicaMove { state, ..ReplicaMove::default() };
             assert_eq!(found.timeout(&settings, flags.0, flags.1), expected, "{state:?} {flags:?}");

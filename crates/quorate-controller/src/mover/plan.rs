@@ -96,6 +96,8 @@ pub(super) struct Candidate<'a> {
     pub id: PartitionId,
     pub state: &'a Partition,
     pub topic: &'a dyn TopicDescriber,
+    /// Whether the placer has rules for the topic.
+    pub has_rules: bool,
 }
 
 impl MoverInput {
@@ -170,7 +172,7 @@ impl MoverPlan {
         let is_brief =
             |reason: &WaitReason| reason.is_routine() || *reason == WaitReason::ReceiverDown;
         !self.changes.is_empty()
-            || self.memory.moves.running_copies(&input.image).next().is_some()
+            || self.memory.moves.running_copies(input.image.topics()).next().is_some()
             || self.status.waiting.keys().any(is_brief)
     }
 
@@ -214,21 +216,18 @@ impl MoverPlan {
             Err(WaitReason::PlanFull.into())
         } else {
             // A placer that panics for one topic must not stop the repair of the other topics.
-            let partition =
-                Candidate { id, state, topic: &context.describe_topic(&input.image, name) };
-            let plan = || plan_replacement(input, receivers, &partition, &to_replace);
+            let topic = &context.describe_topic(&input.image, name);
+            let plan = || {
+                let has_rules = receivers.rules.has_rules(topic);
+                let partition = Candidate { id, state, topic, has_rules };
+                plan_replacement(input, receivers, &partition, &to_replace)
+            };
             catch_panic(plan).unwrap_or_else(|panic| {
                 Err(Wait { reason: WaitReason::PlacerFailed, details: format!("it {panic}") })
             })
         };
         let Wait { reason, details } = match result {
-            Ok((from, to)) => {
-                return self.push(
-                    id,
-                    state,
-                    Change::Replace { from, to, reason: MoveReason::Repair },
-                );
-            }
+            Ok(change) => return self.push(id, state, change),
             Err(wait) => wait,
         };
 
@@ -248,15 +247,15 @@ impl MoverPlan {
 
 fn describe_moves(input: &MoverInput, moves: &Moves) -> RepairStatus {
     let mut status = RepairStatus {
-        copy_count: moves.copies(true).count(),
-        oldest_copy_age: moves.copies(true).map(|(.., copy)| copy.age(input.now)).max(),
+        copy_count: moves.managed_copies().count(),
+        oldest_copy_age: moves.managed_copies().map(|(.., copy)| copy.age(input.now)).max(),
         ..RepairStatus::default()
     };
     for reason in moves.reasons() {
         *status.rebalancing.moves.entry(reason).or_default() += 1;
     }
 
-    let stalled = moves.copies(false).filter(|(.., copy)| copy.state() == CopyState::Stalled);
+    let stalled = moves.observed_copies().filter(|(.., copy)| copy.state() == CopyState::Stalled);
     let stalled = Vec::from_iter(stalled.map(|(id, receiver, _)| (id, receiver)));
     status.rebalancing.stalled_count = stalled.len();
     status.rebalancing.stalled_examples = name_copies(&input.image, &stalled);
@@ -307,11 +306,8 @@ fn partitions_by_urgency(input: &MoverInput, moves: &Moves) -> Vec<PartitionId> 
         leaving.chain(managed).map(|(id, partition)| (partition.isr.len(), id)).collect();
     sorted.sort_unstable();
     sorted.dedup();
-    sorted
-        .into_iter()
-        .map(|(_, id)| id)
-        .filter(|id| !is_single_owner(&input.image, id.topic))
-        .collect()
+    let ids = sorted.into_iter().map(|(_, id)| id);
+    ids.filter(|id| !is_single_owner(&input.image, id.topic)).collect()
 }
 
 /// The replicas that should be replaced next, in the order in which they are tried.
@@ -319,48 +315,46 @@ fn replicas_to_replace(
     input: &MoverInput,
     moves: &Moves,
     id: PartitionId,
-    partition: &Partition,
+    state: &Partition,
 ) -> NodeList {
-    let mut replicas = if partition.is_reassigning() {
-        awaited_replicas(partition)
-    } else {
-        partition.replicas.clone()
-    };
-    replicas.retain(|node| input.is_leaving(partition, *node) || moves.is_stalled(id, *node));
+    let mut replicas =
+        if state.is_reassigning() { awaited_replicas(state) } else { state.replicas.clone() };
+    replicas.retain(|node| input.is_leaving(state, *node) || moves.is_stalled(id, *node));
 
     // Replacing a replica that is out of sync enlarges the ISR, so that comes first.
-    replicas.sort_by_key(|node| (partition.is_in_isr(*node), partition.is_in_elr(*node)));
+    replicas.sort_by_key(|node| (state.is_in_isr(*node), state.is_in_elr(*node)));
     replicas
 }
 
-/// The first of `replicas` that has a receiver, and that receiver.
+/// Replaces the first of `replicas` that has a receiver.
 fn plan_replacement(
     input: &MoverInput,
     receivers: &mut Receivers<'_>,
     partition: &Candidate<'_>,
     replicas: &[NodeId],
-) -> Result<(NodeId, NodeId), Wait> {
+) -> Result<Change, Wait> {
     let Candidate { id, state, .. } = *partition;
-    let only_frees_space = matches!(state.removing[..], [source] if input.must_free_space(source) && !input.is_leaving(state, source));
-    let has_last_replica = state.isr.len() == 1 && !only_frees_space;
-    let demand = Demand::new(
-        input,
-        id,
-        if has_last_replica { Purpose::LastReplica } else { Purpose::Repair },
-    );
+    let is_only_full = |node| input.must_free_space(node) && !input.is_leaving(state, node);
+    let purpose = match state.removing[..] {
+        [source] if is_only_full(source) => Purpose::Repair,
+        _ if state.isr.len() == 1 => Purpose::LastReplica,
+        _ => Purpose::Repair,
+    };
+    let demand = Demand::new(input, id, purpose);
     let is_size_awaited = input.disks.reported_size(id).is_none()
         && state.leader.is_some_and(|leader| input.disks.may_report_sizes(leader));
 
+    let replace = |from, to| Change::Replace { from, to, reason: MoveReason::Repair };
     let mut refusal = None;
     for &from in replicas {
         // A full broker would give the replica up again.
         if let Some(to) = receivers.choose_removed(partition, from, false) {
-            return Ok((from, to));
+            return Ok(replace(from, to));
         }
 
         match receivers.choose(partition, from, demand) {
             Ok(_) if is_size_awaited => return Err(WaitReason::NoReport.into()),
-            Ok(to) => return receivers.reserve(to, demand).map(|()| (from, to)),
+            Ok(to) => return receivers.reserve(to, demand).map(|()| replace(from, to)),
             Err(wait) if input.is_leaving(state, from) => refusal = Some(wait),
 
             // A stalled copy may still end.
@@ -376,7 +370,7 @@ fn plan_replacement(
         && let Some(&from) = replicas.first()
         && let Some(to) = receivers.choose_removed(partition, from, true)
     {
-        return Ok((from, to));
+        return Ok(replace(from, to));
     }
     Err(refusal.unwrap_or(WaitReason::NoReceiver.into()))
 }

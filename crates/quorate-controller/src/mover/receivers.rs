@@ -1,6 +1,7 @@
 //! Chooses the broker that takes the place of a replica.
 //!
-//! A receiver is not marked, cordoned or dead, and adds no violation of the placer's rules.
+//! A receiver is not marked, cordoned or dead, and adds no violation of the placer's rules. Among
+//! those brokers, the best [`Rank`] wins.
 //!
 //! 1. **The best receiver is chosen even if it is busy or restarting,** and the replica then waits
 //!    for it. Taking any free broker instead would cost many partitions a rack.
@@ -179,7 +180,7 @@ impl<'a> Receivers<'a> {
         let allowed = image.brokers().filter(|broker| image.may_receive_replicas(broker.id));
         let mut receivers = Receivers { input, rules, brokers: allowed.map(receiver).collect() };
 
-        for (id, receiver, copy) in moves.running_copies(image) {
+        for (id, receiver, copy) in moves.running_copies(image.topics()) {
             let size = disks.reported_size(id).map(|size| size.max(copy.largest_bytes()));
             receivers.occupy(receiver, size);
         }
@@ -217,10 +218,9 @@ impl<'a> Receivers<'a> {
         from: NodeId,
         demand: Demand,
     ) -> Result<NodeId, Wait> {
-        let Candidate { topic, state: partition, .. } = *candidate;
+        let Candidate { topic, state: partition, has_rules, .. } = *candidate;
         let input = self.input;
         let current = partition.target_replicas();
-        let has_rules = self.rules.has_rules(topic);
         let max_violations = max_violations(&mut self.rules, topic, &current);
         let staying =
             current.iter().filter(|node| **node != from && !input.is_leaving(partition, **node));
@@ -264,24 +264,25 @@ impl<'a> Receivers<'a> {
             })
         });
 
-        if let Some(best) = ranks.min() {
-            return Ok(best.id);
+        let wait = |reason, details| Err(Wait { reason, details });
+        match (ranks.min(), silent) {
+            (Some(best), _) => Ok(best.id),
+            (None, _) if lacks_room => {
+                let bytes = demand.bytes;
+                wait(
+                    WaitReason::NoRoom,
+                    format!("the replica on broker {from} needs {bytes} bytes"),
+                )
+            }
+            (None, Some(id)) => {
+                let details = format!("broker {id} could receive it, but reports no free space");
+                wait(WaitReason::NoMeasurement, details)
+            }
+            (None, None) => {
+                let details = format!("the replica on broker {from} cannot move. {refusal}");
+                wait(WaitReason::NoReceiver, details)
+            }
         }
-        let (reason, details) = match silent {
-            _ if lacks_room => (
-                WaitReason::NoRoom,
-                format!("the replica on broker {from} needs {} bytes", demand.bytes),
-            ),
-            Some(id) => (
-                WaitReason::NoMeasurement,
-                format!("broker {id} could receive it, but reports no free space"),
-            ),
-            None => (
-                WaitReason::NoReceiver,
-                format!("the replica on broker {from} cannot move. {refusal}"),
-            ),
-        };
-        Err(Wait { reason, details })
     }
 
     /// Whether any broker has the room to take so many bytes from a full broker.
@@ -299,10 +300,7 @@ impl<'a> Receivers<'a> {
 
     /// Whether the broker can begin a copy now.
     pub(super) fn accepts(&self, id: NodeId, demand: Demand) -> bool {
-        let receiver = self.brokers.get(&id);
-        receiver.is_some_and(|receiver| {
-            receiver.has_room(demand) && receiver.obstacle(demand).is_none()
-        })
+        self.brokers.get(&id).is_some_and(|receiver| receiver.obstacle(demand).is_none())
     }
 
     /// Plans a new replica on a chosen broker. A replica that must wait counts too, so that the

@@ -477,7 +477,7 @@ impl CommandHandler for QuorumController {
         now: MonoTime,
     ) {
         soft.managers.on_record_appended(record, now);
-        soft.mover.on_record_appended(state, &record.data, offset, now);
+        soft.mover.core.on_record_appended(state, &record.data, offset, now);
 
         let token_secrets = &mut soft.token_secrets;
         match &record.data {

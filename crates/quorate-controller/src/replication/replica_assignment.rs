@@ -156,22 +156,24 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         let (rng, state) = proposal.rng_and_state();
         let described = TopicToPlace::new(self.controller, state, topic, new_configs);
-        let mut placed = placer.place(rng, &described, spec, &brokers);
+        let is_worth_trying = avoided.is_empty() || brokers.len() >= factor;
+        let first = is_worth_trying.then(|| placer.place(rng, &described, spec, &brokers));
 
         // Fall back to the avoided brokers. Otherwise a cluster of three brokers could not create
-        // topics while one broker is demoted.
-        if placed.is_err() && !avoided.is_empty() {
-            // Offer these brokers as fenced, so that they do not lead, unless no other broker
-            // can lead.
-            let has_leader = brokers.iter().any(|broker| !broker.fenced);
-            brokers.to_mut().extend(
-                avoided
-                    .iter()
-                    .cloned()
-                    .map(|broker| UsableBroker { fenced: broker.fenced || has_leader, ..broker }),
-            );
-            placed = placer.place(rng, &described, spec, &brokers);
-        }
+        // topics while one broker is demoted or full.
+        let placed =
+            first.filter(|placed| placed.is_ok() || avoided.is_empty()).unwrap_or_else(|| {
+                // Offer these brokers as fenced, so that they do not lead, unless no other broker
+                // can lead.
+                let has_leader = brokers.iter().any(|broker| !broker.fenced);
+                brokers.to_mut().extend(
+                    avoided.iter().cloned().map(|broker| UsableBroker {
+                        fenced: broker.fenced || has_leader,
+                        ..broker
+                    }),
+                );
+                placer.place(rng, &described, spec, &brokers)
+            });
 
         let placed = placed.map_err(|error| {
             let mut why = error.to_string();

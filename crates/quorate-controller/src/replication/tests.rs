@@ -286,7 +286,7 @@ fn a_partition_change_follows_the_election_rules_and_records_only_what_differs()
         ("replicas=12 isr=12 leader=1", "replicas=21", "replicas=21"),
         ("replicas=12 isr=1 leader=1", "adding=2", "adding=2"),
         ("replicas=12 isr=1 leader=1 recovering", "recovered", "recovered"),
-        ("replicas=12 isr=1 leader=1 empty=2", "", "dirs"),
+        ("replicas=12 isr=1 leader=1 empty=2", "", "leader=1 dirs"),
         // Old versions have no directories, and name the leader only if the ISR really shrinks.
         ("replicas=1 isr=1 leader=1", "v11 no-elr replicas=12 adding=2", "replicas=12 adding=2"),
         ("replicas=91 isr=91 leader=9", "v11 no-elr isr=1", "leader=1 isr=1"),

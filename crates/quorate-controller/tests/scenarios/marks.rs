@@ -2,9 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_controller::Plugins;
 use quorate_metadata::balancing::{MARK_CONFIG, PAUSED_CONFIG};
+use quorate_placement::{
+    PlacementError, PlacementSpec, ReplicaPlacer, TopicDescriber, UsableBroker,
+};
 use quorate_types::ErrorCode::{InvalidReplicaAssignment, None as NoError};
-use quorate_types::{ErrorCode, NodeId};
+use quorate_types::{ErrorCode, NodeId, Rng};
 
 use crate::cluster::{TestController, placed_topic};
 use crate::reassignment::reassign_partition;
@@ -198,4 +202,26 @@ fn a_plan_for_a_million_partitions_delays_no_heartbeat() {
     let time = start.elapsed();
     println!("1,000 moves after {time:?}; the longest round took {longest_round:?}");
     assert!(time <= Duration::from_secs(2) && longest_round <= Duration::from_millis(25));
+}
+
+#[test]
+fn a_placer_is_not_offered_too_few_brokers_while_there_are_avoided_ones() {
+    struct FirstBroker;
+
+    impl ReplicaPlacer for FirstBroker {
+        fn place(
+            &self,
+            _: &mut Rng,
+            _: &dyn TopicDescriber,
+            _: PlacementSpec,
+            brokers: &[UsableBroker],
+        ) -> Result<Vec<Vec<NodeId>>, PlacementError> {
+            Ok(vec![vec![brokers[0].id]])
+        }
+    }
+
+    let mut cluster = TestController::with_plugins(Plugins::default().with_placer(FirstBroker));
+    cluster.start_brokers(1);
+    set_mark(&mut cluster, 1, Some("demote"));
+    assert_eq!(cluster.create_topic(placed_topic("t", 1, 1)).error_code, NoError);
 }

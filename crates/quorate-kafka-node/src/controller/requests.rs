@@ -96,7 +96,11 @@ impl ControllerNode {
             }
             _ => self.dispatch_request(now, admitted),
         }
-        self.process_replica_events(now);
+
+        // No deadline would wake an idle node for Raft's response.
+        while self.replica.continue_round(now) {
+            self.process_replica_events(now);
+        }
     }
 
     /// Tells the active controller which broker fetches. The replica id has been authorized with

@@ -6,6 +6,7 @@ mod audit_floods;
 mod authorization;
 mod broker_requests;
 mod broker_sessions;
+mod confirmed_reads;
 mod controller_requests;
 mod crashed_brokers;
 mod disk_faults;

@@ -32,6 +32,7 @@ pub fn excerpt(image: &MetadataImage, names: &[String]) -> Option<MetadataImage>
     };
 
     let mut brokers = BTreeSet::new();
+    let mut entries_to_scan = MAX_ITEMS;
     let names = BTreeSet::from_iter(names);
     for topic in names.into_iter().filter_map(|name| image.topics().by_name(name)) {
         apply(topic_record(topic).into(), 1)?;
@@ -42,10 +43,8 @@ pub fn excerpt(image: &MetadataImage, names: &[String]) -> Option<MetadataImage>
             brokers.extend(partition.replicas.iter().copied());
         }
 
-        for (count, (key, value)) in image.tables().of_topic(topic.id()).enumerate() {
-            if count > MAX_ITEMS {
-                return None;
-            }
+        for (key, value) in image.tables().of_topic(topic.id()) {
+            entries_to_scan = entries_to_scan.checked_sub(1)?;
             if key.table.starts_with(RESERVED_TABLE_PREFIX) {
                 apply(entry_record(key, value).into(), 1)?;
             }

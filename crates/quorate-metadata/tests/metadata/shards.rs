@@ -213,3 +213,13 @@ fn an_excerpt_has_the_named_topics_with_their_workers_and_failures() {
     assert_eq!((part.worker(OWNER), part.worker(TARGET)), (whole.worker(OWNER), None));
     assert_eq!(part.tables().entries("private").count(), 0);
 }
+
+#[test]
+fn an_excerpt_is_refused_if_its_topics_have_too_many_entries_together() {
+    let entries = [1, 2].into_iter().flat_map(|n| {
+        (0..16_000).map(move |key| table_entry("t", n, &format!("{n}/{key}"), Some("1")))
+    });
+    let whole = image_after(&one_shard(), [topic("other", 2)].into_iter().chain(entries));
+    assert!(excerpt(&whole, &["jobs".into()]).is_some());
+    assert!(excerpt(&whole, &["jobs".into(), "other".into()]).is_none());
+}

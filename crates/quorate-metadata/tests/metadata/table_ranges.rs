@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::{Bound, RangeBounds};
 
 use proptest::prelude::*;
-use quorate_metadata::{MetadataImage, Table};
+use quorate_metadata::{Features, MetadataImage, MetadataVersion, Table};
 
-use crate::common::image;
+use crate::common::{feature, image};
 
 const NAMES: Table<String, u8> = Table::new("b");
 
@@ -17,7 +17,9 @@ const KEY: &str = r##"[\x01\n !"#1A\[\\\]aé]{0,3}"##;
 fn image_with(keys: &BTreeSet<String>) -> MetadataImage {
     let tables = [Table::new("a"), NAMES, Table::new("b2")];
     let entries = tables.iter().flat_map(|table| keys.iter().map(move |key| (table, key)));
-    image(entries.map(|(table, key)| table.put_record(None, key, &0).unwrap().into()))
+    let records = entries.map(|(table, key)| table.put_record(None, key, &0).unwrap().into());
+    let version = feature(MetadataVersion::FEATURE, MetadataVersion::LATEST.level());
+    image([version, feature(Features::TABLES, 1)].into_iter().chain(records))
 }
 
 fn sorted_keys<E: std::fmt::Debug>(

@@ -8,7 +8,7 @@ use super::RecoverySource;
 /// What a recovery may lack.
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct Coverage<'a> {
+pub struct SourceCoverage<'a> {
     /// Whether no acknowledged change is missing, unless the sources are old or cut copies.
     pub is_complete: bool,
     /// The number of voters whose directories are sources.
@@ -21,7 +21,10 @@ pub struct Coverage<'a> {
     pub missed_sources: Vec<&'a RecoverySource>,
 }
 
-pub(super) fn coverage<'a>(plan: &LogContinuation, sources: &'a [RecoverySource]) -> Coverage<'a> {
+pub(super) fn coverage<'a>(
+    plan: &LogContinuation,
+    sources: &'a [RecoverySource],
+) -> SourceCoverage<'a> {
     let chosen = &sources[plan.chosen];
     let count_voters = |counts: fn(&RecoverySource) -> bool| {
         let is_counted =
@@ -38,7 +41,7 @@ pub(super) fn coverage<'a>(plan: &LogContinuation, sources: &'a [RecoverySource]
     // recovery.
     let missed_sources = missed_sources(plan, sources);
     let has_majority = intact_count >= chosen.voters.majority();
-    Coverage {
+    SourceCoverage {
         is_complete: has_majority && !plan.replaces_recovery() && missed_sources.is_empty(),
         voter_count,
         damaged_voter_count: voter_count - intact_count,

@@ -40,6 +40,7 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::panic::resume_unwind;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -52,7 +53,7 @@ use quorate_runtime::Clock;
 use quorate_types::__private::MAX_TIMEOUT;
 use quorate_types::{Address, RecoveryPoint, WallTime};
 
-pub use self::coverage::Coverage;
+pub use self::coverage::SourceCoverage;
 pub use self::old_controllers::OldController;
 pub use self::sources::RecoverySource;
 use crate::ControllerSpec;
@@ -127,6 +128,7 @@ pub struct RecoveryPlan {
     continuation: LogContinuation,
     image: MetadataImage,
     replaced_image: Option<MetadataImage>,
+    is_executed: AtomicBool,
 }
 
 impl RecoveryPlan {
@@ -141,7 +143,7 @@ impl RecoveryPlan {
     ) -> Result<RecoveryPlan, RecoveryPlanError> {
         sources::check_not_diverged(&sources)?;
 
-        // The margins grow with the time, which also decides whether an earlier recovery can be
+        // The clock decides how far the epochs jump, and whether an earlier recovery can still be
         // replaced.
         let now = Clock::new().now().wall;
         let is_ahead = |at: WallTime| at.0.saturating_sub(now.0) > MAX_CLOCK_SKEW_MS;
@@ -168,7 +170,8 @@ impl RecoveryPlan {
             raise_program_level(&mut image, level)
                 .map_err(|error| RecoveryPlanError::ProgramLevel(error.to_string()))?;
         }
-        Ok(RecoveryPlan { sources, options, continuation, image, replaced_image })
+        let is_executed = AtomicBool::new(false);
+        Ok(RecoveryPlan { sources, options, continuation, image, replaced_image, is_executed })
     }
 
     /// The id of the cluster, which the recovery keeps.
@@ -197,7 +200,7 @@ impl RecoveryPlan {
     }
 
     /// What the recovery may lack.
-    pub fn coverage(&self) -> Coverage<'_> {
+    pub fn coverage(&self) -> SourceCoverage<'_> {
         coverage::coverage(&self.continuation, &self.sources)
     }
 
@@ -274,8 +277,8 @@ impl RecoveryPlan {
         Ok(found)
     }
 
-    /// Writes the empty directory of `spec`, whose controller becomes the only voter. Do this for
-    /// one controller only: each would be a quorum of its own.
+    /// Writes the empty directory of `spec`, whose controller becomes the only voter. A plan
+    /// succeeds only once, because each such controller would be a quorum of its own.
     ///
     /// # Errors
     /// As [`check`](Self::check), or [`RecoveryPlanError::Incomplete`].
@@ -292,9 +295,18 @@ impl RecoveryPlan {
         spec: &ControllerSpec,
         mut progress: impl FnMut(u64),
     ) -> Result<(), RecoveryPlanError> {
-        self.check(spec)?;
-        directories::write(self, spec, &mut progress)
-            .map_err(|error| RecoveryPlanError::Incomplete(with_causes(&*error)))
+        if self.is_executed.swap(true, Ordering::SeqCst) {
+            return Err(RecoveryPlanError::Refused(
+                "this plan has recovered a controller already; start the others with empty directories".to_owned(),
+            ));
+        }
+
+        let result = self.check(spec).and_then(|_| {
+            let written = directories::write(self, spec, &mut progress);
+            written.map_err(|error| RecoveryPlanError::Incomplete(with_causes(&*error)))
+        });
+        self.is_executed.store(result.is_ok(), Ordering::SeqCst);
+        result
     }
 
     /// Returns the name of the first listener.

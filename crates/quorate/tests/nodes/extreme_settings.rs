@@ -151,7 +151,11 @@ async fn each_setting_of_a_broker() {
             let broker = DatalessBroker::start(set(spec.with_address("broker"), index)).await?;
 
             AdminClient::new(&controller.address).unwrap().pause_balancer().await.unwrap();
-            broker.shutdown().await.unwrap();
+
+            // Without any time, a stop cannot be clean, and says so.
+            if let Err(error) = broker.shutdown().await {
+                assert!(index == 0 && error.to_string().contains("closed in time"), "{error}");
+            }
             Ok(())
         },
     )

@@ -58,6 +58,7 @@ async fn a_program_recovers_from_one_survivor_with_its_own_spec() {
     assert!(!data.path().join("new-3").exists());
 
     plan.execute(&spec(3, "new")).unwrap();
+    assert!(plan.execute(&spec(2, "new")).is_err(), "that would be a second quorum");
     for node in start_all("new").await {
         let metadata = node.metadata().unwrap();
         assert!(metadata.image.balancer_settings().is_paused);

@@ -26,7 +26,7 @@ const OVERHEAD_BYTES: usize = 128;
 
 /// Why a connection between two nodes must be closed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ProtocolError {
+pub enum PeerProtocolError {
     /// The first frame is no [`Hello`].
     #[error("this port serves only the other nodes of a store; clients use the node's own address")]
     NotAStore,
@@ -43,9 +43,9 @@ pub enum ProtocolError {
     Overloaded,
 }
 
-impl From<Malformed> for ProtocolError {
-    fn from(_: Malformed) -> ProtocolError {
-        ProtocolError::Malformed
+impl From<Malformed> for PeerProtocolError {
+    fn from(_: Malformed) -> PeerProtocolError {
+        PeerProtocolError::Malformed
     }
 }
 
@@ -81,11 +81,11 @@ impl Hello {
     }
 
     /// Ignores further bytes, in which a later release can offer a newer version.
-    pub fn decode(frame: &[u8]) -> Result<Hello, ProtocolError> {
-        let mut bytes = frame.strip_prefix(MAGIC).ok_or(ProtocolError::NotAStore)?;
+    pub fn decode(frame: &[u8]) -> Result<Hello, PeerProtocolError> {
+        let mut bytes = frame.strip_prefix(MAGIC).ok_or(PeerProtocolError::NotAStore)?;
         let version = bytes.try_get_u16().map_err(Malformed::from)?;
         if version != PROTOCOL_VERSION {
-            return Err(ProtocolError::Version(version));
+            return Err(PeerProtocolError::Version(version));
         }
 
         let follower = NodeId(bytes.try_get_i32().map_err(Malformed::from)?);
@@ -175,9 +175,9 @@ impl PeerMessage {
     }
 
     /// Decodes a frame of the connection that `follower` has opened.
-    pub fn decode(mut frame: Bytes, follower: NodeId) -> Result<PeerMessage, ProtocolError> {
+    pub fn decode(mut frame: Bytes, follower: NodeId) -> Result<PeerMessage, PeerProtocolError> {
         let message = get_message(&mut frame, follower)?;
-        if frame.is_empty() { Ok(message) } else { Err(ProtocolError::Malformed) }
+        if frame.is_empty() { Ok(message) } else { Err(PeerProtocolError::Malformed) }
     }
 }
 

@@ -56,7 +56,7 @@ mod writers;
 /// What the drivers need.
 pub mod exports {
     pub use super::log::{SegmentLog, is_log_file};
-    pub use super::messages::{Hello, MAX_MESSAGE_BYTES, Peer, PeerMessage, ProtocolError};
+    pub use super::messages::{Hello, MAX_MESSAGE_BYTES, Peer, PeerMessage, PeerProtocolError};
     pub use super::node::{StoreJob, StoreJobResult, StoreNode, StoreOutput};
     pub use super::requests::{
         Entry, Freshness, MAX_ENTRY_BYTES, StoreError, StoreRequest, StoreResponse, Token, WriteId,

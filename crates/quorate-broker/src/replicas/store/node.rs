@@ -15,7 +15,7 @@ use quorate_types::{MonoTime, NodeId, WallTime};
 
 use super::copies::CopyQueue;
 use super::log::{FinishedSync, LogSync};
-use super::messages::{Body, Peer, PeerMessage, ProtocolError};
+use super::messages::{Body, Peer, PeerMessage, PeerProtocolError};
 use super::replica::{Input, StoreReplica};
 use super::requests::{StoreError, StoreRequest, StoreResponse};
 use super::round::{POLL_INTERVAL, Round};
@@ -141,14 +141,18 @@ impl StoreNode {
     ///
     /// # Errors
     /// If the connection must be closed.
-    pub fn on_message(&mut self, from: Peer, message: PeerMessage) -> Result<(), ProtocolError> {
+    pub fn on_message(
+        &mut self,
+        from: Peer,
+        message: PeerMessage,
+    ) -> Result<(), PeerProtocolError> {
         let PeerMessage { partition, body } = message;
         let (Peer::Leader(sender) | Peer::Follower(sender)) = from;
         if body.is_for_leader() != matches!(from, Peer::Follower(_)) {
-            return Err(ProtocolError::Malformed);
+            return Err(PeerProtocolError::Malformed);
         }
         if self.queued_bytes > MAX_QUEUED_BYTES {
-            return Err(ProtocolError::Overloaded);
+            return Err(PeerProtocolError::Overloaded);
         }
 
         if let (Body::Fetched(..), Some(copies)) = (&body, self.copies.get_mut(&sender)) {

@@ -5,7 +5,6 @@
 
 use anyhow::bail;
 use quorate::metadata::__private::Durability;
-use quorate::metadata::MetadataImage;
 use quorate::protocol::messages::AlterPartitionReassignmentsRequest;
 use quorate::protocol::messages::alter_partition_reassignments::{
     ReassignablePartition, ReassignableTopic,
