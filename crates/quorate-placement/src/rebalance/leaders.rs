@@ -10,8 +10,9 @@ pub(super) struct LeaderBalancer<'a> {
     planner: &'a Planner<'a>,
     measure: Measure,
     partitions: Vec<PlannedPartition>,
-    /// The movable partitions that each broker leads.
-    led_partitions: Vec<BTreeSet<usize>>,
+    /// The partitions that each broker leads, by their followers. A search by numbers removes those
+    /// that it cannot transfer, because passing them again would take quadratic time.
+    candidates: Vec<BTreeMap<usize, Candidates>>,
     /// The partitions or bytes that each broker leads.
     amounts: Vec<u64>,
     loads: BrokerLoads<u128>,
@@ -24,6 +25,9 @@ pub(super) struct LeaderBalancer<'a> {
     transfer_count: usize,
     transfers_max: usize,
 }
+
+/// Partitions by their size and number.
+type Candidates = BTreeSet<(u64, usize)>;
 
 /// What a [`LeaderBalancer`] evens out. In a plan by bytes, the large partitions even out the
 /// bytes, and then the small ones even out the numbers. So neither step undoes the other.
@@ -53,7 +57,7 @@ impl<'a> LeaderBalancer<'a> {
             planner,
             measure: step.measure,
             partitions: Vec::new(),
-            led_partitions: vec![BTreeSet::new(); ids.len()],
+            candidates: vec![BTreeMap::new(); ids.len()],
             amounts: vec![0; ids.len()],
             loads: BrokerLoads::new(Vec::new()),
             topic_amounts: BTreeMap::new(),
@@ -77,7 +81,6 @@ impl<'a> LeaderBalancer<'a> {
 
             this.change_amount(topic_number, leader, |amount| amount.saturating_add(size));
             if partition.is_movable && is_in_step {
-                this.led_partitions[leader].insert(this.partitions.len());
                 let replicas = partition.replicas.iter().filter_map(position).collect();
                 this.partitions.push(PlannedPartition {
                     index,
@@ -85,6 +88,7 @@ impl<'a> LeaderBalancer<'a> {
                     replicas,
                     replica_bytes,
                 });
+                this.add_candidate(this.partitions.len() - 1);
             }
         }
 
@@ -118,6 +122,14 @@ impl<'a> LeaderBalancer<'a> {
         match self.measure {
             Measure::Replicas => 1,
             Measure::Bytes => self.partitions[partition].replica_bytes,
+        }
+    }
+
+    fn add_candidate(&mut self, partition: usize) {
+        let candidate = (self.size(partition), partition);
+        let replicas = &self.partitions[partition].replicas;
+        for follower in &replicas[1..] {
+            self.candidates[replicas[0]].entry(*follower).or_default().insert(candidate);
         }
     }
 
@@ -163,24 +175,19 @@ impl<'a> LeaderBalancer<'a> {
         let PlannedPartition { topic_number: topic, ref mut replicas, .. } =
             self.partitions[partition];
         let from = replicas[0];
+        for follower in &replicas[1..] {
+            self.candidates[from].entry(*follower).or_default().remove(&(size, partition));
+        }
         let slot = replicas.iter().position(|at| *at == to).unwrap_or(0);
         replicas.swap(0, slot);
 
-        self.led_partitions[from].remove(&partition);
-        self.led_partitions[to].insert(partition);
+        self.add_candidate(partition);
         self.change_amount(topic, from, |amount| amount.saturating_sub(size));
         self.change_amount(topic, to, |amount| amount.saturating_add(size));
         for broker in [from, to] {
             self.loads.set_load(broker, self.load(broker));
         }
         self.transfer_count += 1;
-    }
-
-    /// The partitions that a broker leads, each with each of its other replicas.
-    fn followers(&self, leader: usize) -> impl Iterator<Item = (usize, usize)> {
-        self.led_partitions[leader].iter().flat_map(|partition| {
-            self.partitions[*partition].replicas[1..].iter().map(|to| (*partition, *to))
-        })
     }
 
     /// Relieves a broker by bytes: it transfers a partition to a broker that leads much less, or to
@@ -190,40 +197,44 @@ impl<'a> LeaderBalancer<'a> {
         let amount = self.amount(first);
         let level = self.loads.get(first);
         let is_low = |to| Tolerance::BYTES.is_exceeded(amount, self.amount(to), self.mean_level);
-        let can_take = |&(partition, to): &(usize, usize)| {
-            let size = self.size(partition);
-            is_low(to)
-                && size <= Tolerance::BYTES.size_max(amount, self.amount(to))
-                && level_with(self.amount(to), size, 0) < level
-                && self.can_transfer(partition, self.partitions[partition].replicas[0], to)
+        let max_size = |to| Tolerance::BYTES.size_max(amount, self.amount(to));
+        let can_take = |from, to, &(size, partition): &(u64, usize)| {
+            level_with(self.amount(to), size, 0) < level && self.can_transfer(partition, from, to)
         };
+        let low_followers =
+            |from: usize| self.candidates[from].iter().filter(|(to, _)| is_low(**to));
         if !self.loads.ascending().take(1).all(is_low) {
             return false;
         }
 
-        let direct = self.followers(first).filter(can_take).min_by_key(|&(partition, to)| {
-            let size = self.size(partition);
+        // The best size evens out the two brokers, so only its neighbours need to be compared.
+        let nearest = low_followers(first).flat_map(|(&to, candidates)| {
+            let best = (amount.gap_to(self.amount(to)) / 2, usize::MAX);
+            let is_suitable = |candidate: &&(u64, usize)| can_take(first, to, candidate);
+            let smaller = candidates.range(..best).rev().find(is_suitable);
+            let mut larger = candidates.range(best..).take_while(|(size, _)| *size <= max_size(to));
+            smaller.into_iter().chain(larger.find(is_suitable)).map(move |found| (*found, to))
+        });
+        let direct = nearest.min_by_key(|&((size, _), to)| {
             level_with(amount, 0, size).max(level_with(self.amount(to), size, 0))
         });
-        if let Some((partition, to)) = direct {
+        if let Some(((_, partition), to)) = direct {
             self.transfer(partition, to);
             return true;
         }
 
-        // The smallest partition for each second broker, which is the easiest to make room for.
-        let mut smallest: BTreeMap<usize, (u64, usize)> = BTreeMap::new();
-        for (partition, to) in self
-            .followers(first)
-            .filter(|(partition, to)| self.can_transfer(*partition, first, *to))
-        {
-            let offer = (self.size(partition), partition);
-            smallest.entry(to).and_modify(|best| *best = offer.min(*best)).or_insert(offer);
-        }
-        let indirect = smallest.into_iter().find_map(|(second, (size, partition))| {
-            let makes_room = |(other, _): &(usize, usize)| {
-                level_with(self.amount(second), size, self.size(*other)) < level
-            };
-            let onward = self.followers(second).filter(makes_room).find(can_take)?;
+        let indirect = self.candidates[first].iter().find_map(|(&second, candidates)| {
+            // The smallest partition is the easiest to make room for.
+            let &(size, partition) = candidates
+                .iter()
+                .find(|(_, partition)| self.can_transfer(*partition, first, second))?;
+            let onward = low_followers(second).find_map(|(&to, candidates)| {
+                let largest_first = candidates.range(..(max_size(to), usize::MAX)).rev();
+                let (_, other) = largest_first
+                    .take_while(|(other, _)| level_with(self.amount(second), size, *other) < level)
+                    .find(|candidate| can_take(second, to, candidate))?;
+                Some((*other, to))
+            })?;
             Some([onward, (partition, second)])
         });
         indirect.into_iter().flatten().for_each(|(partition, to)| self.transfer(partition, to));
@@ -240,17 +251,27 @@ impl<'a> LeaderBalancer<'a> {
         brokers.min_by_key(|to| (self.amount(*to).level_when_taking(), *to))
     }
 
+    fn first_transferable(&mut self, from: usize, to: usize) -> Option<usize> {
+        loop {
+            let &(_, partition) = self.candidates[from].get(&to)?.first()?;
+            if self.can_transfer(partition, from, to) {
+                return Some(partition);
+            }
+            self.candidates[from].get_mut(&to)?.pop_first();
+        }
+    }
+
     /// Finds a short way to relieve a broker: it transfers a partition to a second broker, which
     /// transfers another one to a third broker, and so on until a broker leads at least two
     /// partitions fewer than the first. `lowest` is the broker that leads the fewest. Returns the
     /// last broker, and the transfer to each broker, or all reached brokers if there is no such
     /// way.
     fn find_transfers(
-        &self,
+        &mut self,
         first: usize,
         lowest: usize,
     ) -> Result<(usize, Vec<Option<LeaderTransfer>>), Vec<usize>> {
-        let brokers = self.led_partitions.len();
+        let brokers = self.amounts.len();
         let mut transfers: Vec<Option<LeaderTransfer>> = vec![None; brokers];
         let mut is_reached = vec![false; brokers];
         is_reached[first] = true;
@@ -259,16 +280,18 @@ impl<'a> LeaderBalancer<'a> {
         while !reached_last.is_empty() {
             let mut reached = Vec::new();
             for from in reached_last {
-                for &partition in &self.led_partitions[from] {
-                    for &to in &self.partitions[partition].replicas {
-                        if !is_reached[to] && self.can_transfer(partition, from, to) {
-                            is_reached[to] = true;
-                            transfers[to] = Some(LeaderTransfer { partition, from });
-                            if to == lowest {
-                                return Ok((to, transfers));
-                            }
-                            reached.push(to);
+                // Nothing is better than a transfer to the lowest broker.
+                let followers = Vec::from_iter(self.candidates[from].keys().copied());
+                for to in [lowest].into_iter().chain(followers) {
+                    if !is_reached[to]
+                        && let Some(partition) = self.first_transferable(from, to)
+                    {
+                        is_reached[to] = true;
+                        transfers[to] = Some(LeaderTransfer { partition, from });
+                        if to == lowest {
+                            return Ok((to, transfers));
                         }
+                        reached.push(to);
                     }
                 }
             }
@@ -305,6 +328,13 @@ impl BalanceLoads for LeaderBalancer<'_> {
 
     fn has_moves_left(&self) -> bool {
         self.transfer_count < self.transfers_max
+    }
+
+    /// A transfer can make other partitions of its topic transferable.
+    fn begin_pass(&mut self) {
+        if self.keeps_topics_spread {
+            (0..self.partitions.len()).for_each(|partition| self.add_candidate(partition));
+        }
     }
 
     fn relieve_broker(&mut self, broker: usize) -> Result<(), Vec<usize>> {

@@ -66,6 +66,8 @@ pub(crate) struct ReplicaBalancer<'a> {
     may_leave_rack: Vec<bool>,
     /// The movable partitions on each broker.
     partitions_on_broker: Vec<BTreeSet<usize>>,
+    /// Those of them that have not moved. A search would otherwise pass all earlier moves.
+    unmoved_on_broker: Vec<BTreeSet<usize>>,
     broker_totals: Vec<BrokerTotals>,
     /// What each broker has of other partitions than the given ones. If it is known, it breaks
     /// ties.
@@ -117,6 +119,7 @@ impl<'a> ReplicaBalancer<'a> {
             undrainable: Vec::new(),
             may_leave_rack: vec![false; ids.len()],
             partitions_on_broker: Vec::new(),
+            unmoved_on_broker: Vec::new(),
             broker_totals: vec![BrokerTotals::default(); ids.len()],
             loads: BrokerLoads::new(Vec::new()),
             other_amounts: None,
@@ -213,6 +216,7 @@ impl<'a> ReplicaBalancer<'a> {
             self.update_may_leave_rack(number);
         }
         self.partitions_on_broker = on_broker.into_iter().map(BTreeSet::from_iter).collect();
+        self.unmoved_on_broker = self.partitions_on_broker.clone();
         self.has_moved = vec![false; self.partitions.len()];
     }
 
@@ -341,6 +345,9 @@ impl<'a> ReplicaBalancer<'a> {
         let partition = &mut self.partitions[number];
         let topic = partition.topic_number;
         let bytes = partition.replica_bytes;
+        for broker in partition.replicas.iter().filter(|at| **at != REMOVED_BROKER) {
+            self.unmoved_on_broker[*broker].remove(&number);
+        }
         let from = std::mem::replace(&mut partition.replicas[slot], to);
         self.planner.rules.choose_leader(topic, &mut partition.replicas);
         let known_from = (from != REMOVED_BROKER).then_some(from);
@@ -458,18 +465,16 @@ impl<'a> ReplicaBalancer<'a> {
 
         let max_searched =
             if self.keeps_topics_spread { MAX_SEARCHED_WHILE_SPREAD } else { usize::MAX };
-        let nearest = |may_have_moved: bool| {
-            let is_suitable = |number: &usize| {
-                (may_have_moved || !self.has_moved[*number]) && self.is_movable(*number, from, to)
-            };
-            let smaller = self.partitions_on_broker[from]
+        let nearest = |candidates: &BTreeSet<usize>| {
+            let is_suitable = |number: &usize| self.is_movable(*number, from, to);
+            let smaller = candidates
                 .range(first..middle)
                 .rev()
                 .take(max_searched)
                 .copied()
                 .filter(is_suitable)
                 .take(SIMILAR_SIZE_CANDIDATES);
-            let larger = self.partitions_on_broker[from]
+            let larger = candidates
                 .range(middle..)
                 .take(max_searched)
                 .copied()
@@ -477,11 +482,7 @@ impl<'a> ReplicaBalancer<'a> {
                 .filter(is_suitable)
                 .take(SIMILAR_SIZE_CANDIDATES);
             let samples = samples.clone().filter_map(|start| {
-                self.partitions_on_broker[from]
-                    .range(start..)
-                    .take(max_searched)
-                    .copied()
-                    .find(is_suitable)
+                candidates.range(start..).take(max_searched).copied().find(is_suitable)
             });
             smaller.chain(larger).chain(samples).min_by_key(|number| {
                 let partition = &self.partitions[*number];
@@ -493,7 +494,9 @@ impl<'a> ReplicaBalancer<'a> {
         };
 
         let fits = self.partitions[first].replica_bytes <= max;
-        nearest(false).or_else(|| nearest(true)).or(fits.then_some(first))
+        nearest(&self.unmoved_on_broker[from])
+            .or_else(|| nearest(&self.partitions_on_broker[from]))
+            .or(fits.then_some(first))
     }
 
     /// Moves a replica between two brokers if there is a suitable one.
