@@ -9,7 +9,7 @@ use quorate_metadata::__private::{deleted_topic_record, shard_failure_record};
 use quorate_metadata::shards::ShardFailure;
 use quorate_metadata::{MetadataImage, MetadataStateMachine, PartitionId, SnapshotRecords, Table};
 use quorate_placement::rebalance::{
-    AssignedPartition, Goal, PlacementRules, RebalanceOptions, rebalance,
+    AssignedPartition, Goal, Measure, PlacementRules, RebalanceOptions, rebalance,
 };
 use quorate_placement::{
     LabelPlacer, PlacementSpec, ReplicaPlacer, TopicDescriber, TopicDescription, UsableBroker,
@@ -52,17 +52,19 @@ pub fn plans(_: &Args, count: usize) -> anyhow::Result<Costs> {
         topics.push(&topic);
     }
 
-    let time = |goal, rules| {
+    let time = |goal, measure, rules| {
         let mut options = RebalanceOptions::default();
         options.goal = goal;
+        options.measure = measure;
         options.rules = rules;
         median_ms(|| Ok(rebalance(&brokers, &partitions, options)?))
     };
     let rules = PlacementRules { placer: &LabelPlacer, topics: &topics, removed: &[] };
     Ok(vec![
-        ("a plan, ms", time(Goal::Totals, None)?),
-        ("with placement rules, ms", time(Goal::Totals, Some(rules))?),
-        ("for each topic, ms", time(Goal::EachTopic, None)?),
+        ("a plan, ms", time(Goal::Totals, Measure::Replicas, None)?),
+        ("with placement rules, ms", time(Goal::Totals, Measure::Replicas, Some(rules))?),
+        ("for each topic, ms", time(Goal::EachTopic, Measure::Replicas, None)?),
+        ("by bytes, ms", time(Goal::Totals, Measure::Bytes, None)?),
     ])
 }
 

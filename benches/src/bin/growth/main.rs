@@ -67,7 +67,9 @@ fn timed<T>(work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<(f64, T)
 
 /// The median milliseconds of three runs.
 fn median_ms<T>(mut work: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<f64> {
-    let mut times = [timed(&mut work)?.0, timed(&mut work)?.0, timed(&mut work)?.0];
+    // A result can hold a lock, so each is dropped before the next run.
+    let mut run = || timed(&mut work).map(|(ms, _)| ms);
+    let mut times = [run()?, run()?, run()?];
     times.sort_by(f64::total_cmp);
     Ok(times[1])
 }
