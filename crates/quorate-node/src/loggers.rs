@@ -1,5 +1,5 @@
 //! The `tracing` targets that the nodes log to, for use in log filters.
-//! `docs/operations/logging.md` lists the log lines.
+//! `docs/operations/monitoring.md` lists the log lines.
 //!
 //! Events and audit entries are logged inside the span `controller`, which records the controller's
 //! id. Log lines that any client can trigger are rate-limited. To receive the audit trail,

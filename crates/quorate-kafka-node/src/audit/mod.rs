@@ -8,8 +8,8 @@
 //! Any client can send a huge request that is rejected, and its event must not displace other
 //! events in a queue. So such a request, and a request that is partly rejected, is decoded at once,
 //! in linear time. Its event keeps only the entries of all changes, and of the first
-//! [`MAX_KEPT_REJECTIONS`] denials and failures. A large request that is rejected as a whole is not
-//! decoded at all: it has one entry, for the cluster.
+//! [`MAX_KEPT_REJECTIONS`] denials and failures. A request above 16 KiB that is rejected as a whole
+//! is not decoded at all: it has one entry, for the cluster.
 //!
 //! There is no event for a request that only validates, unless it is denied, and none for a request
 //! that a controller rejects because it is not active. The client retries such a request at the

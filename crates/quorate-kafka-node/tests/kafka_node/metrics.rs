@@ -252,11 +252,11 @@ fn create_topic(cluster: &mut TestCluster, active: NodeId) {
 
 #[test]
 fn the_documentation_lists_every_metric() {
-    let document = include_str!("../../../../docs/operations/monitoring.md");
+    let document = include_str!("../../../../deploy/monitoring/metrics.md");
     let certificates = CERTIFICATE_METRICS.iter().map(|it| (it.mbean, it.name, it.help));
     let others = all_metrics().into_iter().map(|it| (it.mbean, it.name, it.help));
     for (kafka, name, help) in others.chain(certificates) {
         let row = format!("\n| `{kafka}` | `{name}` | {help} |\n");
-        assert!(document.contains(&row), "docs/operations/monitoring.md should have{row}");
+        assert!(document.contains(&row), "deploy/monitoring/metrics.md should have{row}");
     }
 }

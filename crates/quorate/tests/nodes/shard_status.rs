@@ -97,7 +97,7 @@ async fn the_status_follows_a_shard_from_a_failed_open_to_the_end_of_its_worker(
     }
 
     let routed = wait_for(async || routes.status().await, |it| it.shards_with_route == 1).await;
-    let documentation = include_str!("../../../../docs/operations/monitoring.md");
+    let documentation = include_str!("../../../../deploy/monitoring/metrics.md");
     for line in (text + &routed.to_prometheus()).lines() {
         if let ["#", "TYPE", name, _] = line.split(' ').collect::<Vec<_>>()[..] {
             assert!(documentation.contains(&format!("`{name}`")), "{name} is not documented");

@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn all_events_are_documented() {
-        let document = include_str!("../../../../../docs/operations/logging.md");
+        let document = include_str!("../../../../../docs/operations/monitoring.md");
         let source = concat!(
             include_str!("event_log.rs"),
             include_str!("audit_log.rs"),
