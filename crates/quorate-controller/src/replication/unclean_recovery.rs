@@ -48,6 +48,9 @@
 //! 11. **A cluster with Kafka's defaults elects the last leader after the timeout,** if a running
 //!     broker cannot be read. Its upgrade must not make every crash need an operator. A known log
 //!     that contains the last leader's and all other known logs still wins.
+//!
+//! The logs of stock brokers can diverge if a new leader dies within a heartbeat interval of its
+//! election. Such a partition waits for an operator.
 
 use std::time::Duration;
 

@@ -29,6 +29,21 @@
 //! - **A standby takes every fencing for a crash,** because the log does not have the reason. So
 //!   the last two rules hold after a failover too. It does that for an hour, or one expired session
 //!   would exclude a broker for good.
+//!
+//! # Limits
+//!
+//! The controller still waits for the end of the session in these cases:
+//!
+//! - The broker's machine is powered off, frozen or unreachable, or its IP address has disappeared.
+//! - All listeners of the broker are behind a proxy or sidecar that keeps running.
+//! - No listener is confirmed yet. That can take two heartbeat intervals after the broker was
+//!   unfenced, or after the controller became active.
+//! - The process was also the active controller, or was in a controlled shutdown.
+//! - The node is a worker that holds a lease.
+//! - The address of a node without a Kafka listener is neither `host:port` nor a URL with a port.
+//!
+//! The controller warns about a broker that it cannot connect to, and retries every few minutes. If
+//! a crashed broker restarts at once, it can register one heartbeat interval after the fencing.
 
 #[cfg(test)]
 mod tests;

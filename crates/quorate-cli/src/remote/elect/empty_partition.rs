@@ -2,6 +2,10 @@
 //!
 //! The move only adds empty replicas, so it loses nothing yet. The election that follows gives up
 //! the records. If the command is interrupted in between, it can be repeated.
+//!
+//! As in Kafka, the controller caps the minimum ISR of a whole topic at the number of replicas of
+//! partition 0. So the command refuses too few brokers for that partition, if they would lower the
+//! minimum of the other partitions.
 
 use anyhow::bail;
 use quorate::metadata::__private::Durability;

@@ -15,6 +15,11 @@
 //!    the later log is an abandoned branch (Raft, figure 8). Only the operator can know.
 //! 7. **Only the operator gives up a broker.** Even an unregistered broker may still have its disk,
 //!    and the only copy of acknowledged records.
+//!
+//! The start of a log matters for rule 2 in two cases. A new disk to which an operator has copied
+//! only the newest segment does not contain a log that starts earlier. A stock broker that has
+//! copied a compacted topic lacks the epochs whose records were all overwritten, and contains every
+//! log that ends before its first epoch.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
