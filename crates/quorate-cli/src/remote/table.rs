@@ -15,8 +15,16 @@ use crate::table_entry::{TableEntryJson, column_text};
 
 /// List the tables of a manager, or print the entries of one table.
 ///
-/// It fetches all metadata from the controllers. With ACLs, the principal needs Read on the topic
-/// quorate:observer.
+/// It fetches all metadata from the controllers, so raise --timeout for a large cluster. With ACLs,
+/// the principal needs Read on the topic quorate:observer.
+///
+/// A table exists only while it has entries, so a misspelled name gives an empty result. Tables
+/// whose names start with quorate: are internal to the controller. The column Topic shows the topic
+/// that an entry belongs to. Deleting that topic also deletes the entry.
+///
+/// Keys and values are shortened to 120 characters. With --json, they are printed in full, in the
+/// fields `key` and `value`. A key that is not JSON is in `keyText`, or in `keyBase64` if it is not
+/// UTF-8. Values likewise use `valueText` and `valueBase64`.
 #[derive(Debug, Args)]
 pub struct Table {
     /// The table to print [default: list all tables with their sizes].

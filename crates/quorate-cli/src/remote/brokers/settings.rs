@@ -12,8 +12,8 @@ use crate::output;
 
 /// Set or remove labels of a broker or worker, or set its weight. Other labels are unchanged.
 ///
-/// The replica placer uses labels and weights. Existing replicas move only at the next
-/// `quorate rebalance`.
+/// The replica placer uses labels and weights. If the controller's rebalancing is on, a change can
+/// start copies at once. Otherwise existing replicas move only with `quorate rebalance`.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("changes").required(true).multiple(true))]
 pub struct Label {

@@ -10,7 +10,13 @@
 //!    nothing.
 //! 2. The partitions of dead brokers have a plan of their own, which comes first and waits for no
 //!    other move.
-//! 3. Moves without progress are cancelled.
+//! 3. Moves without progress are cancelled, also those that another tool has started in the
+//!    selected topics. A move that has a new replica in sync gets another receiver instead. The
+//!    progress of a broker without DescribeLogDirs is invisible, so its moves have no time limit.
+//!
+//! If most brokers do not respond, nothing moves. While a broker is ejected, the replicas of a dead
+//! broker in the same rack may move to other racks. A dead broker whose partitions cannot move
+//! keeps counting as down.
 //!
 //! Only the delays and ejections are in memory. A new process begins them again, and takes the rest
 //! from the cluster.

@@ -1,4 +1,16 @@
 //! Computes the new replicas.
+//!
+//! A reassignment in progress may be copying to a removed broker. The plan cancels that
+//! reassignment only if the partition has a leader and no new replica is in sync, because a
+//! cancellation deletes the new replicas. Otherwise, and if a cancellation would leave more
+//! replicas than the target has, the plan replaces only the removed broker in the target.
+//!
+//! If such a partition has no leader, the command names it and fails. With Kafka's controllers, the
+//! command also fails if every running broker already has a replica of the partition.
+//!
+//! With the controllers' metadata, a plan adds no violation of a placement rule, and corrects
+//! existing violations where it can. A move for the balance never lowers the number of a
+//! partition's `spread` domains, but a drain or a repair may.
 
 use std::collections::{BTreeMap, BTreeSet};
 
