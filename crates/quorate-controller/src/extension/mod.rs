@@ -7,7 +7,8 @@
 //!
 //! Prefer a [`Manager`](crate::manager::Manager) if your state fits into tables. It runs in the
 //! full node, and gets authorization, quotas, upgrades, shards, the repair of replicas, snapshots
-//! and the brokers' `Loader`. An extension has none of these. `docs/extension.md` compares the two.
+//! and the brokers' `Loader`. An extension has none of these. `docs/controller.md` compares the
+//! two.
 //!
 //! ```
 //! use quorate_controller::ItemError;
@@ -47,6 +48,35 @@
 //! assert_eq!(node.state().own, 60);
 //! # Ok::<(), quorate_engine::CommandError>(())
 //! ```
+//!
+//! # The duties of your driver
+//!
+//! The example `own_records` drives an `Engine` on a log in memory. For a replicated log, put the
+//! controller into a `RaftEngine`, as the example `flag_service` does with its state machine, or
+//! use another Raft.
+//!
+//! 1. **Encode each `ExtendedRecord`.** For Kafka's records, use `VersionedRecord::encode_frame`
+//!    and `VersionedRecord::decode_frame`.
+//! 2. **Submit** your commands as `ExtendedCommand::Own`, and the requests of brokers and operators
+//!    as `ExtendedCommand::Kafka`. Pass `ExtendedCommand::priority` and
+//!    `ExtendedController::expires_at`, which keep a busy controller from fencing live brokers.
+//! 3. **Respond to the engine's errors,** such as an expired heartbeat or the loss of the
+//!    leadership. `failure_response` turns such an error into Kafka's response, which makes the
+//!    broker retry.
+//! 4. **Give each `Broker` the committed image,** and the offset at which that image ends, with
+//!    `Broker::publish_image`. Across a network, let each broker apply your log with an
+//!    `AppliedState`. `docs/driver.md` describes the rest of a broker's loop.
+//! 5. **Store both the image and your own state in a snapshot.** Write no snapshot before the first
+//!    controller has become active, because the image has no `metadata.version` until then.
+//!
+//! `Engine::soft_state_mut` returns the `ManagerState` of the active controller:
+//!
+//! - If you know that a broker has crashed, call `on_broker_crashed` on the field `sessions`. Then
+//!   pass `ControllerTask::FenceStaleBrokers` to `Engine::make_task_due`, and the controller fences
+//!   the broker without waiting for its session to expire.
+//! - To find out why a broker's request was rejected, read the field `rejections`.
+//! - If stock brokers fetch your log, report their fetches to `ManagerState::on_metadata_fetch`,
+//!   because they send no heartbeats while they start.
 
 mod controller;
 #[cfg(test)]

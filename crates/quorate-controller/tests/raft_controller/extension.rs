@@ -1,4 +1,4 @@
-//! An `ExtendedController` in a `RaftEngine`, as `docs/extension.md` recommends for a replicated
+//! An `ExtendedController` in a `RaftEngine`, as its documentation recommends for a replicated
 //! log.
 
 use std::collections::{BTreeMap, BTreeSet};
