@@ -82,7 +82,8 @@ impl<M: Manager> ManagerClient<M> {
     /// The request is retried while controllers are down or elect a leader, for 30 s by default.
     /// The manager can therefore receive the request more than once, but it takes effect once. When
     /// three leaders have each received the request and never responded, for example because the
-    /// manager blocks, the call ends early with [`ClientError::OutcomeUnknown`].
+    /// manager blocks, the call ends early with [`ClientError::OutcomeUnknown`]. Failures to
+    /// connect and refusals by standby controllers do not count.
     ///
     /// # Errors
     /// See [`ManagerCallError`].

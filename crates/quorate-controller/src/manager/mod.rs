@@ -55,7 +55,10 @@
 //!   once.** `ManagerClient` adds that id. A retry runs again, and its response is sent if it
 //!   succeeds and changes nothing. Otherwise it is discarded, and fails with
 //!   `DUPLICATE_SEQUENCE_NUMBER`. A client of your own adds the id too, or sends only idempotent
-//!   requests.
+//!   requests. The controllers remember the last call of 100,000 concurrent callers for an hour,
+//!   and a client retries for at most 15 minutes. That memory is a table, so a cluster that still
+//!   has Kafka's own nodes recognizes no retries. A discarded retry keeps its changes of the leader
+//!   state.
 //! - **A manager must not block.** It runs on the thread that handles heartbeats and Raft. For
 //!   outside work, follow the published metadata, and remove the entry when the work is done.
 //! - **There are no hooks in the controller's own commands,** since a panic in a hook would stop
