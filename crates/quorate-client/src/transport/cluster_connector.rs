@@ -39,6 +39,16 @@ const SILENT_MINORITY_WAIT: Duration = Duration::from_millis(150);
 /// [`Client`](super::Client) already connects this way. Use the connector in a client that manages
 /// its own [`Connection`]s, so that an address which has passed to another cluster does not receive
 /// your requests.
+///
+/// Without a configured cluster id, the connector first compares the ids at all addresses. That
+/// discovery has limits:
+///
+/// - A silent address delays the first connection by 150 ms if most addresses have responded, and
+///   otherwise by half a second. An address that refuses the connection causes no delay.
+/// - The connector chooses the wrong cluster if a server of another cluster responds during that
+///   wait, but none of your own servers does.
+/// - Apache Kafka's controllers reveal their cluster id only to clients with Alter on the cluster.
+///   Other clients cannot check which cluster such a controller belongs to.
 #[derive(Debug)]
 pub struct ClusterConnector {
     bootstrap_servers: BTreeSet<Address>,

@@ -33,6 +33,21 @@
 //! // A placer that keeps the replicas of partitions in fixed groups of brokers would need this.
 //! PlacerSuite::new().without(PlacerProperty::FollowerSpread).check(&StripedPlacer).unwrap();
 //! ```
+//!
+//! # What the suite cannot see
+//!
+//! - **Policies.** The suite does not judge how quickly a new or restarted broker should receive
+//!   replicas and leaders, or how many replicas a broker in a small rack should hold. Compare such
+//!   choices with the report.
+//! - **Small errors.** A broker may receive up to 25 % more or less than its fair share. The suite
+//!   also accepts any larger difference that chance could explain, so its tolerance is wider for
+//!   smaller shares. The tolerance for followers is wider still. If the partitions of one leader
+//!   would evenly give another broker 100 replicas, the suite accepts 10 to 400.
+//! - **Inputs that you have not declared.** The suite tries labels and most topic configurations
+//!   only if you name them. It checks the balance by weights only if you name weights.
+//! - **Patterns within a topic of a few partitions,** such as all its leaders in one rack. Add a
+//!   property of your own.
+//! - **Bytes and traffic,** which no placer sees either.
 
 mod balance;
 mod call;

@@ -80,6 +80,11 @@ pub enum PlacerProperty {
     /// Recommended: the partitions that a broker leads have their followers on all other brokers,
     /// as far as racks permit, and in a varying order. With fixed followers or a fixed first
     /// follower, a few brokers get all the load of a failed broker.
+    ///
+    /// The price is a large number of different replica sets, and a partition is lost whenever all
+    /// brokers of any one set lose their disks together. Fixed groups of brokers (*copysets*) make
+    /// such losses rarer but larger. If you prefer that, switch this property off (Cidon et al.,
+    /// "Copysets", USENIX ATC 2013).
     FollowerSpread,
     /// Recommended: a topic that grows by one partition at a time is distributed like a large
     /// topic.
