@@ -1,4 +1,5 @@
-//! A Kafka broker on shared storage, without replicas: the program of `docs/diskless-broker.md`.
+//! A Kafka broker on shared storage, without replicas. The `README.md` beside this file explains
+//! it.
 
 mod requests;
 mod shared_log;

@@ -99,7 +99,7 @@ fn an_old_owner_can_neither_append_nor_open_again() {
 
 #[test]
 fn the_page_quotes_the_example() {
-    let page = include_str!("../../../docs/diskless-broker.md");
+    let page = include_str!("../../diskless_broker/README.md");
     let code = [
         include_str!("../../diskless_broker/main.rs"),
         include_str!("../../diskless_broker/requests.rs"),
