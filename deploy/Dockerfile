@@ -1,4 +1,4 @@
-# A controller that takes its settings from KAFKA_* variables; see docs/operations/containers.md.
+# A controller that takes its settings from KAFKA_* variables; see docs/operations/running.md.
 # Build it in the root of the repository:
 #
 #   docker build --file deploy/Dockerfile --tag quorate .

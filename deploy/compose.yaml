@@ -1,4 +1,4 @@
-# Three controllers of quorate and three stock brokers on one machine; see docs/operations/containers.md.
+# Three controllers of quorate and three stock brokers on one machine; see docs/operations/running.md.
 #
 #   BOOTSTRAP=true docker compose --file deploy/compose.yaml up --build --wait   # only for a new cluster
 #   docker compose --file deploy/compose.yaml up --wait

@@ -1,4 +1,4 @@
-"""The files of the pages on starting and on security, as they are printed."""
+"""The files of the pages on running and on security, as they are printed."""
 
 import re
 
@@ -24,7 +24,7 @@ class Site:
         self.ports = {}
         self.servers = []
 
-        script = dict(STEP.findall((GUIDES / "starting.md").read_text()))["certificates"]
+        script = dict(STEP.findall((GUIDES / "running.md").read_text()))["certificates"]
         script = re.sub(r"DNS:[\w.]+", "IP:127.0.0.1", script).replace("deploy/", f"{ROOT}/deploy/")
         code, out = procs.run(["sh", "-ec", script], cwd=self.home)
         check(code == 0, out)
@@ -105,9 +105,9 @@ class SecureGuidesSuite:
         for server in site.servers:
             server.kill()
 
-    @step("the files of starting.md form a cluster that refuses anonymous clients")
+    @step("the files of running.md form a cluster that refuses anonymous clients")
     def starting(self):
-        self.follow("starting", 9093)
+        self.follow("running", 9093)
 
     @step("so do those of security.md")
     def security(self):
