@@ -1,5 +1,5 @@
-//! A manager with mutual TLS and an authorizer: the program of `docs/permissions.md`, which
-//! explains it.
+//! A manager with mutual TLS and an authorizer: the program of `docs/operations/security.md`,
+//! which explains it.
 
 use clap::{Parser, Subcommand};
 use quorate::client::Client;

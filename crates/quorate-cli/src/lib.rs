@@ -189,6 +189,8 @@ mod pages {
     struct ProjectReadme;
     #[doc = include_str!("../../../docs/placement.md")]
     struct Placement;
-    #[doc = include_str!("../../../docs/authorizer.md")]
-    struct OwnAuthorizer;
+    #[doc = include_str!("../../../docs/operations/security.md")]
+    struct Security;
+    #[doc = include_str!("../../../docs/recovery.md")]
+    struct Recovery;
 }

@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/permissions.md`, and tries what its principals may not do.
+//! Runs the commands of `docs/operations/security.md`, and tries what its principals may not do.
 #![allow(clippy::disallowed_methods)] // The test waits.
 
 use std::fs::{self, File};
@@ -9,7 +9,7 @@ use quorate_test_support::PortRange;
 
 use crate::common::program;
 
-const GUIDE: &str = include_str!("../../../docs/permissions.md");
+const GUIDE: &str = include_str!("../../../docs/operations/security.md");
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The first code block of the guide in that language that contains a text.

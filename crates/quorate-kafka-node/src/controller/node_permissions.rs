@@ -9,6 +9,13 @@
 //!
 //! All may also send DescribeCluster, whose handler checks that. Everything in the log is known to
 //! them, including the epochs of other nodes, so only the ACL shows who a request is from.
+//!
+//! These permissions do not stop a majority of the workers from causing elections. The leader hands
+//! over if most workers stop their heartbeats and keep polling a standby. A worker counts only if
+//! it has been unfenced under that leader, so merely registering ids has no effect. But a user who
+//! activates more workers than all other users run can imitate a network fault. With the default
+//! settings, that causes up to three elections before the workers are fenced. By activating the
+//! workers again and again, the user can cause one election every 30 s.
 
 use quorate_controller::__private::{
     check_node_identity, check_node_request, cluster_authorization_error, sending_node,

@@ -8,6 +8,32 @@
 //! 2. It stops when it replays the marker.
 //! 3. It joins the voters only after it has replayed the cluster's first records.
 //! 4. In a cluster without the marker it runs, and `health` has a note.
+//!
+//! # What a stranger can forge
+//!
+//! | Forged request | Effect while the quorum has a live leader |
+//! |---|---|
+//! | Vote or pre-vote | None. |
+//! | BeginQuorumEpoch or EndQuorumEpoch with a higher epoch | An election. |
+//! | EndQuorumEpoch with the current epoch | An election, if a majority receives it. |
+//! | Fetch with a higher epoch, as an observer | An election, if repeated for one fetch timeout. |
+//! | Fetch with the current epoch, as a voter | Acknowledged changes can be lost. |
+//! | AddRaftVoter, RemoveRaftVoter or UpdateRaftVoter | The set of voters changes. |
+//! | The requests of brokers and operators | The metadata changes. |
+//!
+//! A forged fetch of a voter loses changes because the leader counts records that the voter has not
+//! stored. While there is no leader, forged votes raise the epoch, and delay the election for as
+//! long as they continue. After a forged BeginQuorumEpoch, followers use a wrong leader or address
+//! until the real leader announces itself, or until the next election.
+//!
+//! Forged election requests affect availability, but not safety. They cannot produce two leaders in
+//! one epoch, lose committed records, stop a process, or keep a controller out of the quorum after
+//! they have ended. The exception is that a follower fetches from the address in BeginQuorumEpoch,
+//! so a fake leader at that address can send the follower forged records.
+//!
+//! To keep the epochs from being exhausted, an epoch above 1,073,741,823 can increase by at most
+//! 1,024 at a time. Kafka's controllers in a mixed quorum have no such limit, and their process
+//! exits if they see a second leader in one epoch.
 
 /// The listeners of a controller through which anybody could control the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]

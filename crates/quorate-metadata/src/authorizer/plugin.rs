@@ -25,6 +25,24 @@ use crate::{AclOperation, MetadataImage, ResourceType};
 /// makes the calls on the thread that also runs Raft. So an authorizer must not block: load
 /// policies in the background, and decide from memory. A panic denies the action, and the node
 /// reports the panic.
+///
+/// # Pitfalls
+///
+/// - **Deny all actions until your first policies have arrived,** if they come from a server.
+/// - **CLUSTER_ACTION on the cluster is equivalent to being a super user.** Make sure that a broad
+///   rule, such as "allow everything on all resources", does not grant it by accident.
+/// - **CREATE on the cluster allows a client to create any topic,** as in Kafka. If a client may
+///   create only certain topics, deny it CREATE on the cluster.
+/// - **No operation implies another.** Whenever you allow READ, WRITE or DELETE, allow DESCRIBE.
+/// - **An idempotent producer needs WRITE on at least one topic,** and Kafka's producers are
+///   idempotent by default. The broker asks about each existing topic, and about each topic name in
+///   an ACL, so the check can fail for a producer that starts before its topic exists. Allow such a
+///   producer IDEMPOTENT_WRITE on the cluster instead.
+/// - **Clients can still create and list ACLs.** The ACLs affect only the decisions that you
+///   delegate to `StandardAuthorizer`.
+/// - **A broker with a custom `principal.builder.class` must serialize principals in Kafka's
+///   default format,** which is a type and a name. Otherwise the requests that the broker forwards
+///   fail, and the controller logs a warning that mentions this setting.
 pub trait Authorizer: Send + Sync {
     /// Decides whether a client may perform an action. `metadata` is the current image of this
     /// node, which includes the ACLs and your manager's tables.

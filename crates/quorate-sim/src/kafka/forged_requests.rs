@@ -1,6 +1,6 @@
 //! Forged requests. The attacker can reach every controller, knows the ids of the cluster and of
-//! all nodes, and sends election requests in their names. `docs/operations/security.md` describes
-//! the possible effects.
+//! all nodes, and sends election requests in their names. The possible effects are described in
+//! `crates/quorate-kafka-node/src/controller/open_access.rs`.
 
 use std::time::Duration;
 

@@ -13,6 +13,16 @@
 //!    the stores of the previous settings.
 //!
 //! Open connections are not affected.
+//!
+//! The handshake of step 3 uses the settings of the first listener. Without it, a certificate that
+//! the other controllers reject would go unnoticed until the next restart or election. If the
+//! handshake fails, `quorate info` fails, and a reload is rejected unless the previous files fail
+//! in the same way. A starting controller only warns, unless the certificate has version 1 or an
+//! unsupported key, or lacks the usage serverAuth.
+//!
+//! As in Kafka (KIP-978), a new certificate must keep the subject and the alternative names, unless
+//! `ssl.allow.dn.changes` or `ssl.allow.san.changes` is set; SIGHUP reads these settings again.
+//! While controllers verify host names, a reload can never remove the name to which they connect.
 
 mod pem_files;
 #[cfg(feature = "key-stores")]
