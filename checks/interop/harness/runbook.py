@@ -15,7 +15,9 @@ class Runbook:
     def __init__(self, context, page):
         text = page.read_text()
         self.steps = {name: block.splitlines() for name, block in STEP.findall(text)}
-        check(len(self.steps) == text.count("```") // 2, f"{page} has a block without a name of its own")
+        # Blocks of Rust and of properties have no commands.
+        blocks = text.count("```") // 2 - text.count("```rust") - text.count("```properties")
+        check(len(self.steps) == blocks, f"{page} has a block without a name of its own")
         self.unused = set(self.steps)
         self.home = context.directory("operator")
         programs = context.directory("programs")
