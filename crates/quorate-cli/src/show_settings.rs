@@ -1,5 +1,4 @@
-//! `quorate settings`: prints the tables of configuration keys in
-//! `docs/operations/configuration.md`.
+//! `quorate settings`: prints the tables of configuration keys in `deploy/settings.md`.
 
 use crate::output;
 

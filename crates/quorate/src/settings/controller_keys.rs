@@ -1,6 +1,6 @@
 //! The effect that each of Kafka's configuration keys has on a controller. `quorate-config` has
-//! their allowed values and defaults. `docs/operations/configuration.md` contains these tables; a
-//! test compares them.
+//! their allowed values and defaults. `deploy/settings.md` contains these tables, so the links in
+//! the texts are relative to that file. A test compares them.
 
 use super::sasl::UNSUPPORTED_CLASS;
 use super::setting_key::{
@@ -26,7 +26,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
             supported_key("controller.quorum.bootstrap.servers", ""),
             supported_key("controller.quorum.voters", ""),
             supported_key("controller.quorum.auto.join.enable", ""),
-            supported_key("quorate.bootstrap.enable", "quorate only: permits controllers with [empty directories](containers.md#empty-directories) to begin a new cluster. Set it only for the first start. The key has no effect in a properties file"),
+            supported_key("quorate.bootstrap.enable", "quorate only: permits controllers with [empty directories](../docs/operations/containers.md#empty-directories) to begin a new cluster. Set it only for the first start, together with `CLUSTER_ID`. The key has no effect in a properties file"),
             supported_key("controller.quorum.election.timeout.ms", "a value below 1 is treated as 1"),
             supported_key("controller.quorum.fetch.timeout.ms", "a value below 1 is treated as 1"),
             supported_key("controller.quorum.request.timeout.ms", "a value below 1 is treated as 1"),
@@ -55,7 +55,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
             supported_key("max.connections.per.ip", "above the limit, new connections from that IP address are closed immediately. You can change this key at runtime"),
             supported_key("max.connections.per.ip.overrides", "sets the limits for individual hosts, for example `10.0.0.1:50,host.example.com:100`. You can change this key at runtime"),
             supported_key("max.connection.creation.rate", "limits new connections per second, and delays the connections above that rate. To limit a single listener, set `listener.name.<listener>.max.connection.creation.rate`. You can change this key at runtime"),
-            supported_key("quorate.dynamic.connection.limits.enable", "quorate only: if false, the controller ignores the connection limits that were set at runtime. Use it to [end a lockout](security.md#if-a-limit-locks-you-out)"),
+            supported_key("quorate.dynamic.connection.limits.enable", "quorate only: if false, the controller ignores the connection limits that were set at runtime. Use it to [end a lockout](../docs/operations/security.md#if-a-limit-locks-you-out)"),
             ignored_key("num.network.threads", "one thread serves all sockets, and each TLS listener has a thread for handshakes"),
             ignored_key("num.io.threads", "one thread handles all requests, a second writes the log, and a third runs background tasks"),
             ignored_key("queued.max.requests", "two fixed limits apply instead. Each connection can have 128 requests in flight. Across all connections, 1024 requests can wait for a response, not counting the first waiting request of each connection"),
@@ -67,18 +67,18 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
         is_for_topics: false,
         keys: &[
             supported_key("ssl.keystore.type", "use `PEM`, `PKCS12` or `JKS`. As in Java, each of the last two values accepts files in both formats"),
-            supported_key("ssl.keystore.location", "the controller [reloads](security.md#replacing-certificates) the file when it changes"),
+            supported_key("ssl.keystore.location", "the controller [reloads](../docs/operations/security.md#replacing-certificates) the file when it changes"),
             supported_key("ssl.keystore.password", "the password of a PKCS12 or JKS key store. Do not set it for PEM"),
             supported_key("ssl.keystore.certificate.chain", "the certificate chain itself, as PEM text"),
             supported_key("ssl.keystore.key", "the private key itself, as PEM text"),
             supported_key("ssl.key.password", "the password of an encrypted private key in PEM format, or of a JKS key whose password differs from that of its store"),
             supported_key("ssl.truststore.type", "accepts the same values as `ssl.keystore.type`"),
-            supported_key("ssl.truststore.location", "the controller trusts only the certificates in this file, and [reloads](security.md#replacing-certificates) the file when it changes"),
+            supported_key("ssl.truststore.location", "the controller trusts only the certificates in this file, and [reloads](../docs/operations/security.md#replacing-certificates) the file when it changes"),
             supported_key("ssl.truststore.password", "the password of a PKCS12 or JKS trust store. It is optional for JKS. Do not set it for PEM"),
             supported_key("ssl.truststore.certificates", "the trusted certificates themselves, as PEM text"),
             supported_key("ssl.client.auth", "a SASL_SSL listener ignores this key unless you add the listener's prefix: `listener.name.<listener>.ssl.client.auth`"),
             supported_key("ssl.endpoint.identification.algorithm", "`https` enables host name verification, and an empty value disables it"),
-            supported_key("ssl.principal.mapping.rules", "[derives the principal](security.md#mapping-certificates-to-principals) from the subject of the client's certificate. A few constructs of Java's regular expressions are [rejected](unsupported.md#principal-mapping-rules)"),
+            supported_key("ssl.principal.mapping.rules", "[derives the principal](../docs/operations/security.md#mapping-certificates-to-principals) from the subject of the client's certificate. A few constructs of Java's regular expressions are [rejected](../docs/compatibility.md#principal-mapping-rules)"),
             supported_key("ssl.enabled.protocols", ""),
             supported_key("ssl.cipher.suites", ""),
             ignored_key("ssl.protocol", "`ssl.enabled.protocols` is used instead"),
@@ -86,7 +86,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
             ignored_key("ssl.keymanager.algorithm", "quorate uses its built-in TLS implementation"),
             ignored_key("ssl.trustmanager.algorithm", "quorate uses its built-in TLS implementation"),
             ignored_key("ssl.secure.random.implementation", "quorate uses the operating system's random number generator"),
-            supported_key("ssl.allow.dn.changes", "if true, a [reloaded](security.md#replacing-certificates) certificate may have a different subject than the previous certificate"),
+            supported_key("ssl.allow.dn.changes", "if true, a [reloaded](../docs/operations/security.md#replacing-certificates) certificate may have a different subject than the previous certificate"),
             supported_key("ssl.allow.san.changes", "if true, a reloaded certificate may omit subject alternative names that the previous certificate had"),
             unsupported_key("ssl.engine.factory.class", UNSUPPORTED_CLASS),
         ],
@@ -96,8 +96,8 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
         is_for_topics: false,
         keys: &[
             supported_key("sasl.enabled.mechanisms", "choose from PLAIN, SCRAM-SHA-256 and SCRAM-SHA-512. The default, GSSAPI, is not supported, so you must set this key for a SASL listener"),
-            supported_key("sasl.mechanism.controller.protocol", "the mechanism with which this controller logs in to other controllers: PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512. The default, GSSAPI, is not supported"),
-            ignored_key("sasl.jaas.config", "as in Kafka, the key is ignored without a prefix. Set `listener.name.<listener>.<mechanism>.sasl.jaas.config` instead, or use a [JAAS file](security.md#using-a-jaas-file)"),
+            supported_key("sasl.mechanism.controller.protocol", "the mechanism with which this controller logs in to other controllers. Use PLAIN. The default, GSSAPI, is not supported. SCRAM cannot work, because its credentials are in the metadata, which is not available before the controllers have elected a leader"),
+            ignored_key("sasl.jaas.config", "as in Kafka, the key is ignored without a prefix. Set `listener.name.<listener>.<mechanism>.sasl.jaas.config` instead, or use a [JAAS file](../docs/operations/security.md#using-a-jaas-file)"),
             supported_key("connections.max.reauth.ms", "to configure a single mechanism, set `listener.name.<listener>.<mechanism>.connections.max.reauth.ms`"),
             supported_key("connection.failed.authentication.delay.ms", "the delay also applies after a failed TLS handshake"),
             supported_key("sasl.server.max.receive.size", "limits the size of a request before the client has logged in, in bytes. Kafka has a higher default, 524288, to leave room for Kerberos tickets").with_default("8192"),
@@ -112,7 +112,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
         is_for_topics: false,
         keys: &[
             supported_key("log.dirs", ""),
-            supported_key("log.dir", ""),
+            supported_key("log.dir", "`quorate format`, and a controller that reads environment variables, refuse to use the default"),
             supported_key("metadata.log.dir", ""),
             supported_key("metadata.log.segment.bytes", ""),
             supported_key("internal.metadata.log.segment.bytes", "a positive value overrides `metadata.log.segment.bytes`"),
@@ -134,7 +134,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
         keys: &[
             supported_key("broker.session.timeout.ms", "a value below 1 is treated as 1"),
             supported_key("broker.heartbeat.interval.ms", "a value below 1 is treated as 1"),
-            supported_key("quorate.fence.crashed.brokers", "quorate only: if true, the active controller [fences a broker as soon as the broker's process is gone](crashed-brokers.md). To detect a crash, the controller connects to the brokers' listeners"),
+            supported_key("quorate.fence.crashed.brokers", "quorate only: if true, the active controller [fences a broker as soon as the broker's process is gone](../docs/operations/crashed-brokers.md). To detect a crash, the controller connects to the brokers' listeners"),
         ],
     },
     SettingKeySection {
@@ -142,18 +142,18 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
         is_for_topics: true,
         keys: &[
             supported_key("num.partitions", ""),
-            supported_key("default.replication.factor", "if you do not set this key, [a new cluster](../compatibility.md#safer-defaults) uses 3"),
-            supported_key("min.insync.replicas", "if you do not set this key, [a new cluster](../compatibility.md#safer-defaults) stores 2"),
-            supported_key("quorate.create.partitions.enable", "quorate only: allows the request CreatePartitions although no node has a Kafka listener. More partitions [change the partition of most keys](../shards.md#add-shards)"),
+            supported_key("default.replication.factor", "if you do not set this key, [a new cluster](../docs/compatibility.md#safer-defaults) uses 3"),
+            supported_key("min.insync.replicas", "if you do not set this key, [a new cluster](../docs/compatibility.md#safer-defaults) stores 2"),
+            supported_key("quorate.create.partitions.enable", "quorate only: allows the request CreatePartitions although no node has a Kafka listener. More partitions [change the partition of most keys](../docs/shards.md#add-shards)"),
             supported_key("delete.topic.enable", ""),
-            supported_key("quorate.shards.enable", "quorate only: enables [workers and single-owner topics](../shards.md). Set this key on all controllers. Apache Kafka's brokers and controllers can then never join the cluster"),
-            supported_key("quorate.program.level.max", "quorate only: the highest [program level](upgrades.md#controllers-without-your-code) that you can finalize. Set this key to the highest level that your workers support. The key is ignored if your code declares the controller's levels with `Plugins::with_program_levels`"),
+            supported_key("quorate.shards.enable", "quorate only: enables [workers and single-owner topics](../docs/shards.md). Set this key on all controllers. Apache Kafka's brokers and controllers can then never join the cluster"),
+            supported_key("quorate.program.level.max", "quorate only: the highest [program level](../docs/operations/upgrades.md#controllers-without-your-code) that you can finalize. Set this key to the highest level that your workers support. The key is ignored if your code declares the controller's levels with `Plugins::with_program_levels`"),
             supported_key("auto.leader.rebalance.enable", ""),
             supported_key("leader.imbalance.check.interval.seconds", ""),
             supported_key("unclean.leader.election.enable", ""),
             supported_key("unclean.leader.election.interval.ms", ""),
-            supported_key("quorate.broker.client.config", "quorate only: a file like that of `--command-config`, with which the active controller [reads the logs of stock brokers](health.md#after-all-replicas-have-crashed)"),
-            supported_key("quorate.unclean.recovery.timeout.ms", "quorate only: how long an election that [compares logs](../replicated-store.md#what-survives-which-failure) waits for replicas that are down"),
+            supported_key("quorate.broker.client.config", "quorate only: a file like that of `--command-config`, with which the active controller [reads the logs of stock brokers](../docs/operations/health.md#after-all-replicas-have-crashed)"),
+            supported_key("quorate.unclean.recovery.timeout.ms", "quorate only: how long an election that [compares logs](../docs/replicated-store.md#what-survives-which-failure) waits for replicas that are down, if the last leader's log is durable. In a cluster that Kafka or quorate 0.1 has created, it is also the wait for a running stock broker whose log cannot be read"),
             supported_key("remote.log.storage.system.enable", "allows topics to use tiered storage. The brokers move the data to remote storage, not the controller"),
         ],
     },
@@ -201,9 +201,9 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
         title: "Security",
         is_for_topics: false,
         keys: &[
-            supported_key("authorizer.class.name", "the only supported class is `org.apache.kafka.metadata.authorizer.StandardAuthorizer`. If you neither set this key nor install [your own authorizer](../authorizer.md), every request is allowed"),
-            supported_key("quorate.open.access", "quorate only: lets a controller of a [new cluster](security.md) listen beyond loopback without an authorizer"),
-            supported_key("quorate.protected.topics", "quorate only: a regular expression that selects the [topics that cannot be deleted](security.md#protected-topics). The expression must match the whole topic name"),
+            supported_key("authorizer.class.name", "the only supported class is `org.apache.kafka.metadata.authorizer.StandardAuthorizer`. If you neither set this key nor install [your own authorizer](../docs/authorizer.md), every request is allowed"),
+            supported_key("quorate.open.access", "quorate only: lets a controller of a [new cluster](../docs/operations/security.md) listen beyond loopback without an authorizer"),
+            supported_key("quorate.protected.topics", "quorate only: a regular expression that selects the [topics that cannot be deleted](../docs/operations/security.md#protected-topics). The expression must match the whole topic name"),
             supported_key("super.users", "the principals whose requests are always allowed, separated by semicolons, for example `User:admin;User:ops`"),
             supported_key("allow.everyone.if.no.acl.found", "any value other than `true` means `false`"),
             unsupported_key("create.topic.policy.class.name", "JVM classes are not supported; remove the key, or pass a `CreateTopicPolicy` to `quorate_cli::run` in a program of your own"),
@@ -213,7 +213,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
             supported_key("delegation.token.max.lifetime.ms", ""),
             supported_key("delegation.token.expiry.time.ms", ""),
             supported_key("delegation.token.expiry.check.interval.ms", ""),
-            supported_key("config.providers", "only Kafka's providers for [environment variables, files and directories](#config-providers) are available"),
+            supported_key("config.providers", "only Kafka's providers for [environment variables, files and directories](../docs/operations/configuration.md#config-providers) are available"),
         ],
     },
     SettingKeySection {
@@ -222,8 +222,8 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
         keys: &[
             supported_key("controller.quota.window.num", "a client's unused `controller_mutation_rate` quota accumulates for at most this many windows"),
             supported_key("controller.quota.window.size.seconds", ""),
-            supported_key("quorate.metrics.listener", "quorate only: the `host:port` of the HTTP server for [metrics](monitoring.md), [probes](health.md#probes) and the [status page](health.md#the-status-page). The server has no authentication, and runs only if you set this key"),
-            supported_key("quorate.status.page.names.enable", "quorate only: whether the [status page](health.md#the-status-page) shows the cluster id and the names of topics, hosts and racks. By default, the page shows them only on loopback, and only without an authorizer"),
+            supported_key("quorate.metrics.listener", "quorate only: the `host:port` of the HTTP server for [metrics](../docs/operations/monitoring.md), [probes](../docs/operations/health.md#probes) and the [status page](../docs/operations/health.md#the-status-page). The server has no authentication, and runs only if you set this key"),
+            supported_key("quorate.status.page.names.enable", "quorate only: whether the [status page](../docs/operations/health.md#the-status-page) shows the cluster id and the names of topics, hosts and racks. By default, the page shows them only on loopback, and only without an authorizer"),
             ignored_key("controller.performance.sample.period.ms", "quorate does not have Kafka's controller performance monitor"),
             ignored_key("controller.performance.always.log.threshold.ms", "quorate does not have Kafka's controller performance monitor"),
             ignored_key("server.max.startup.time.ms", "a controller waits for its quorum without a time limit"),

@@ -230,11 +230,20 @@ mod tests {
 
     #[test]
     fn the_documentation_contains_the_tables() {
-        let document = include_str!("../../../../docs/operations/configuration.md");
+        let document = include_str!("../../../../deploy/settings.md");
         assert!(
             document.contains(keys_to_markdown().trim_end()),
-            "docs/operations/configuration.md must contain these tables:\n{}",
+            "deploy/settings.md must contain these tables:\n{}",
             keys_to_markdown()
         );
+    }
+
+    #[test]
+    fn the_manual_lists_each_of_our_own_keys() {
+        let page = include_str!("../../../../docs/operations/configuration.md");
+        for key in setting_keys().filter(|key| key.name.starts_with("quorate.")) {
+            let row = format!("| `{}` |", key.name);
+            assert!(page.contains(&row), "docs/operations/configuration.md lacks {}", key.name);
+        }
     }
 }
