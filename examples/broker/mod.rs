@@ -20,7 +20,8 @@
 //!
 //! The broker rejects requests for consumer groups and transactions. It has no retention and no
 //! compaction either, so it cannot follow an Apache Kafka leader that has deleted records which
-//! this broker has not copied yet. `docs/compatibility.md` lists all differences from Kafka.
+//! this broker has not copied yet. `checks/interop/intended-differences.md` lists all differences
+//! from Kafka.
 
 mod compression;
 mod log;

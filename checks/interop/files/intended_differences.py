@@ -1,4 +1,4 @@
-"""The intended differences of properties files, read from the tables in docs/compatibility.md."""
+"""The intended differences of properties files, read from the tables in intended-differences.md."""
 
 import re
 

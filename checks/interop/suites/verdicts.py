@@ -71,7 +71,7 @@ class VerdictsSuite:
         sent = findings.search(seed, self.context.requests)
         if sent >= ROWS_SEEN_FROM:
             for row in findings.unseen():
-                print(f"     no difference any more, remove this row of docs/compatibility.md: {row}", flush=True)
+                print(f"     no difference any more, remove this row of intended-differences.md: {row}", flush=True)
             check(
                 not findings.unseen(),
                 f"{len(findings.unseen())} intended differences do not occur in {sent} requests of seed {seed}",

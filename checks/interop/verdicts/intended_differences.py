@@ -1,10 +1,10 @@
-"""The intended differences, read from the tables in docs/compatibility.md."""
+"""The intended differences, read from the tables in intended-differences.md."""
 
 import pathlib
 import re
 from fnmatch import fnmatchcase
 
-COMPATIBILITY = pathlib.Path(__file__).resolve().parents[3] / "docs" / "compatibility.md"
+TABLES = pathlib.Path(__file__).resolve().parents[1] / "intended-differences.md"
 NEWEST = (4, 4)  # the release that quorate follows
 
 
@@ -56,5 +56,5 @@ def rows_of_release(subject, kafka):
 
 def _rows(mark):
     """The rows of the table after a marker in the document; none if there is no such table."""
-    table = COMPATIBILITY.read_text().partition(mark)[2].strip().partition("\n\n")[0]
+    table = TABLES.read_text().partition(mark)[2].strip().partition("\n\n")[0]
     return table.splitlines()[2:]

@@ -113,7 +113,7 @@ fn check_role(settings: &Settings) -> Result<(), SettingsError> {
         roles if roles.contains(&"broker") => Err(settings.setting_error(
             ROLES,
             "quorate can only be a controller; run Kafka's brokers as separate nodes with \
-             process.roles=broker. To split a combined node, see docs/operations/unsupported.md",
+             process.roles=broker. To split a combined node, see docs/compatibility.md",
         )),
         _ => Err(settings.setting_error(ROLES, "must be controller")),
     }

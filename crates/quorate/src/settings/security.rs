@@ -390,7 +390,7 @@ mod tests {
         }
     }
 
-    /// Stock Kafka rejects most of these too; docs/compatibility.md lists the others.
+    /// Stock Kafka rejects most of these too; `intended-differences.md` lists the others.
     #[test]
     fn invalid_certificates_are_rejected_with_the_file() {
         let jks = format!("truststore.password=x\nssl.truststore.location={TLS_DIR}/trust.jks");

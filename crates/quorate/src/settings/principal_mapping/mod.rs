@@ -60,8 +60,8 @@ enum RuleError {
     )]
     InvalidPattern,
     #[error(
-        "{0} is not supported, because the result could differ from Java's; rewrite the rule as \
-         docs/operations/unsupported.md shows"
+        "{0} is not supported, because the result could differ from Java's; rewrite the rule with the \
+         constructs that docs/compatibility.md lists"
     )]
     Unsupported(&'static str),
 }

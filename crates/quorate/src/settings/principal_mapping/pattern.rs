@@ -3,6 +3,16 @@
 //! The two dialects look alike, but read the same text differently. For example, Java's `\w` and
 //! `(?i)` know only ASCII, and `[[:alpha:]]` and `\<` are plain characters there. So no text is
 //! passed through: each known construct is written out, and every other construct is rejected.
+//!
+//! | Rejected | What the author of the rule can do |
+//! |---|---|
+//! | Lookahead and lookbehind | Handle the exception in an earlier rule. |
+//! | Named groups | Use `(…)` and `$1`. |
+//! | Other escapes such as `\p{Alpha}`, and nested or intersected classes | List the characters, as in `[a-zA-Z]`. |
+//! | Flags other than `(?i)`, possessive quantifiers, atomic groups, and backreferences in the pattern | Write the pattern without them. |
+//! | A repeated group that can match the empty text, such as `(a*)*` | Write `(a*)`. |
+//! | A replacement that refers to a repeated group, such as `(a)+` | Capture the whole repetition, as in `(a+)`. |
+//! | A replacement that refers to a group that does not exist | Correct the number. To follow group 1 with the digit 0, write `$1\0`. |
 
 use std::str::Chars;
 
