@@ -1,7 +1,8 @@
 //! Warns about a slow round of the event loop, and names what took the time.
 //!
 //! Raft and all heartbeats wait during a round. After about two seconds the other voters elect a
-//! new leader, and can report only that this node was silent.
+//! new leader, and can report only that this node was silent. A separate thread for Raft would
+//! prevent that election, but the brokers' heartbeats and the workers' leases would still wait.
 
 use std::mem;
 use std::time::Duration;

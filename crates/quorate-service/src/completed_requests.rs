@@ -7,6 +7,9 @@
 //! Responses can be large, so some are not kept. The id of their request is, because it must never
 //! take effect twice.
 //!
+//! Each request takes 32 bytes, about 25 bytes in the index, and the size of its response. Old
+//! entries are evicted only when new requests arrive, so an idle service keeps this memory.
+//!
 //! The age of a request is measured by a [`ServiceClock`], because wall clocks jump and differ.
 //!
 //! The state is cloned in every round, so a map by id would copy several nodes for each request.

@@ -3,6 +3,11 @@
 //! On a slow link a large message can take longer than any fixed timeout, and each retry would fail
 //! in the same way. A timeout on silence alone is no solution, because a peer could hold memory
 //! forever by sending single bytes.
+//!
+//! Progress prolongs the running attempt, but not the time for retries. Handshakes and logins keep
+//! their fixed timeouts, because they are small and anybody can start them. A retried request to a
+//! service keeps its deadline too, because it must arrive while the service remembers the first
+//! attempt.
 
 use std::pin::pin;
 use std::sync::Arc;
