@@ -17,7 +17,7 @@
 //! | 10009 | the record of a topic | [`SingleOwnerTopic`] |
 //! | 10010 | BrokerHeartbeat | [`ShardReports`], [`LeaseRenewal`] |
 //! | 10011 | the request BrokerHeartbeat | [`ShardLoads`] |
-//! | 10012 | the request BrokerRegistration | [`BrokerLabels`] |
+//! | 10012 | the requests BrokerRegistration and BrokerHeartbeat | [`BrokerLabels`] |
 //! | 10013 | ApiVersions | [`ClusterIdentity`] |
 //! | 10014 | the request Fetch | [`SearchingWorkers`] |
 //! | 10015 | BrokerHeartbeat | [`BrokerSession`] |
