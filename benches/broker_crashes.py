@@ -1,4 +1,12 @@
-"""The load of `benches/compare --crash`: kill -9 of a stock broker that leads a third of the partitions, under a producer."""
+"""The load of `benches/compare --crash`: kill -9 of a stock broker that leads a third of the partitions, under a producer.
+
+Three stock brokers have 1,000 partitions with three replicas. They run first with quorate's controllers and
+`quorate.fence.crashed.brokers`, and then with Kafka's controllers. A stock producer with default settings writes 50
+records a second to all partitions in turn. Its pause is the longest time from sending a record to the acknowledgement.
+
+The goals are that the new leaders are committed within 100 ms after the broker's sockets close, and that the producer
+pauses at least 4 times as long with Kafka's controllers.
+"""
 
 import pathlib
 import signal

@@ -3,6 +3,7 @@
 //! Three controllers and the three nodes of a lock service run in this process, with loopback
 //! sockets and files in a temporary directory. Creates and acquires are measured in turn, so both
 //! see the same load on the machine. Both are sent to the leader on a connection that stays open.
+//! The goal is that an acquire takes at most 1.2 times as long as a create.
 //!
 //! ```text
 //! cargo bench -p quorate-benches --bench service_latency -- --max-ratio 1.2

@@ -241,7 +241,10 @@ def busy_writer(context):
 
 
 def measure_failovers(context, count, disturb):
-    """Calls `disturb(cluster, leader)` so many times at 100 ms. Returns the pauses in round trips, and the elections."""
+    """Calls `disturb(cluster, leader)` so many times at 100 ms. Returns the pauses in round trips, and the elections.
+
+    A writer runs beside each voter. A pause lasts from the old leader's last commit to the new leader's first commit.
+    """
     network = Network()
     cluster = Cluster(context, network)
     writer = FailoverWriter(cluster)
@@ -458,7 +461,10 @@ def isolated_slow_leader(context, worker_count, sync_s, ramp_up_s):
 
 
 def mistyped_ports(context):
-    """Both followers restart with an advertised port on which they do not listen. Then two leaders die in turn."""
+    """Both followers restart with an advertised port on which they do not listen. Then two leaders die in turn.
+
+    Kafka 4.2.0 stores the mistyped addresses. Kafka has fixed that since (KAFKA-20661).
+    """
     cluster = Cluster(context, Network()).start()
     followers = cluster.followers()
     for node_id in followers:

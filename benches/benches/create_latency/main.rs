@@ -5,6 +5,12 @@
 //! machine. A create ends with its response, when the records are on the disks of a majority and
 //! applied.
 //!
+//! The goals are a median create within 6 syncs, a start within 3 s, and 100 MB of resident memory
+//! with 1,000 topics. The controllers share one disk, so a create waits for two syncs. The rest of
+//! its latency is CPU time, so the ratio is higher on a faster disk. Most of the startup time is
+//! the first election, which waits for Kafka's election timeout. Most of the memory consists of
+//! unused parts of the huge pages that mimalloc requests.
+//!
 //! ```text
 //! cargo bench -p quorate-benches --bench create_latency -- --max-ratio 6
 //! ```

@@ -7,6 +7,9 @@
 //! Both libraries get the same network, disks and writers. A link delivers in order, and has no
 //! limit on its bandwidth. A disk runs one sync at a time, which covers all earlier writes. Each
 //! writer waits for its commit before it writes again. Messages are not encoded.
+//!
+//! With a window of 16 fetches, the goals are at most 1.15 times the latency of raft-rs at round
+//! trips of 2 ms or more, and 12,000 commits of 16 KB a second.
 
 mod on_quorate;
 mod on_raft_rs;

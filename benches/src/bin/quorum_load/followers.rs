@@ -2,6 +2,10 @@
 //!
 //! Each follower has a connection of its own and sends its next Fetch as soon as it has a response,
 //! as a broker does. It neither stores nor applies records. All followers share one thread.
+//!
+//! The controller must send a large change to every broker, and limits its memory by letting the
+//! brokers take turns. `--followers 1000 --followed-large 10` checks that no follower is
+//! disconnected during such a change.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{self, Receiver, Sender};

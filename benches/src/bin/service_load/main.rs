@@ -10,6 +10,14 @@
 //! after the other. The results are the medians of the rounds, and their lowest and highest
 //! figures.
 //!
+//! Both systems sync a put to a majority before they respond. The service is not tuned: it uses an
+//! `OrdMap<String, String>`, JSON, and a client that has to discover the leader. etcd's official Go
+//! client connects directly to the leader. The goal is 3 times etcd's throughput with 64 or more
+//! tasks.
+//!
+//! Each load runs for three seconds. A service remembers the requests of the last minute to detect
+//! retries, so a longer load would need more memory.
+//!
 //! This program does not link the library of the benchmarks, so that it uses the system's
 //! allocator. It needs Linux, and for the comparison etcd and Go.
 #![allow(clippy::disallowed_methods)] // This program waits and measures time.

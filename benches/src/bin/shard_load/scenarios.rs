@@ -1,5 +1,10 @@
 //! The scenarios and their goals. Each has a new cluster: three controllers, five workers and 1,000
 //! shards.
+//!
+//! A shard takes 200 ms to warm up, and the session timeout is 3 s. In a rolling replacement, the
+//! time that a worker needs to leave includes waiting for the trial of its replacement. While a
+//! worker with 50,000 shards leaves, the processes keep two cores busy, so the latency of a
+//! heartbeat can include waiting for a core.
 
 use std::fs::File;
 use std::io::Write;

@@ -2,8 +2,49 @@
 //! intervenes.
 //!
 //! Each event has a cluster of its own, with its own loopback addresses and directory, so several
-//! can run side by side. The number that begins its name is that of its row in
-//! `benches/README.md`.
+//! can run side by side. Usually four healthy workers serve 1,000 shards, with a warm-up of 200 ms
+//! and a session timeout of 3 s. Clients send 200 requests a second, or 1,000 where a goal depends
+//! on the requests. Downtime is measured in shard-seconds: ten shards that are unserved for 3 s add
+//! up to 30 shard-seconds.
+//!
+//! An event's name begins with the number of its row in this list of events and goals:
+//!
+//! 1. Four workers join whose storage is read-only or hangs. Two minutes may have 300 unserved
+//!    shard-seconds, and 10 shards may be interrupted for over a second. With a failover of the
+//!    controllers, 20 shards may be interrupted.
+//! 2. After such a join, a good worker leaves or is killed. Its shards must be open 2 s after its
+//!    leave began or its session ended.
+//! 3. The storage of row 1 is repaired. Those workers must have their share within 120 s.
+//! 4. A worker's writes begin to fail, and it releases its shards. Each shard must be served 2 s
+//!    after its release, and only trials may go back to the worker.
+//! 5. A fifth worker crashes every 3 s or 10 s. No shard may be quarantined. The two minutes after
+//!    its second lost session may have 600 unserved shard-seconds.
+//! 6. One shard, or each of three, kills the workers that open it. Such a shard must be quarantined
+//!    and named after at most 5 deaths, and no other shard may be quarantined.
+//! 7. 200 shards open on one disk that needs 170 ms for each. All must be open within 80 s.
+//! 8. A fifth worker joins, and the shards report either their request rates or 0. The workers must
+//!    become even within 10 %, with at most 1.3 times the fewest moves. A shard receives only about
+//!    one request a second, so the balancer makes its last moves as the noisy averages converge.
+//! 9. The same happens with 200,000 shards, simulated rates, no warm-up and default settings. The
+//!    workers must be even within 60 s.
+//! 10. No worker is left, opens fail or hang, or no worker has a lease. After the session timeout
+//!     and 10 s, `health` must name the shards and the reason.
+//! 11. A release crashes all workers for two minutes, and is rolled back. All shards must be served
+//!     within 20 s. That usually takes over 10 s, because the controller waits that long without a
+//!     crash before it opens all suspects.
+//! 12. A worker is killed once, and restarts. It must not be ejected, and must have its share
+//!     within 20 s.
+//! 13. Four workers have 20 shards each and die above 30. After two or all have restarted, no
+//!     further worker may die. If they declare their limit and two stay away, `health` must name
+//!     the missing capacity.
+//! 14. All workers lose the controllers for three minutes, and a router restarts. Only writes that
+//!     are in flight afterwards may fail. The history must be linearizable, and no worker may be
+//!     ejected.
+//! 15. A rollout of workers whose `open` fails or hangs must stop at the first worker. A good
+//!     release must replace all workers, also in an empty cluster and beside a corrupt shard.
+//!
+//! The goals need a controller that has enough CPU. When several debug clusters share one core,
+//! healthy workers lose their leases, and rows 11 and 13 can miss their goals.
 
 mod common_causes;
 mod cut;
