@@ -89,6 +89,20 @@
 //! are requests. The *driver*, which is your code around the crate, finds the active controller and
 //! sends those requests. Connections, logs of user data, authentication and configuration keys are
 //! outside the scope of this crate.
+//!
+//! # Names from the ZooKeeper era
+//!
+//! Kafka's ZooKeeper-based controller pushed changes to the brokers. In KRaft and in quorate, each
+//! broker fetches the metadata log, and derives the same changes from the log.
+//!
+//! | With ZooKeeper | In quorate |
+//! |---|---|
+//! | UpdateMetadata | `Broker::publish_image` updates the `MetadataCache`. |
+//! | LeaderAndIsr | `LocalChanges` lists the partitions whose roles on this broker have changed. |
+//! | becomeLeaderOrFollower | `ReplicaStorage::assign` gives a replica its role. |
+//! | StopReplica | `ReplicaStorage::remove` is called for a deleted or moved replica. |
+//! | PartitionStateMachine | The controller's `ReplicationControlManager` elects leaders, with its private `PartitionChangeBuilder`. |
+//! | ReplicaStateMachine | A replica's state follows from its `Partition` and its broker's registration. |
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -5,7 +5,7 @@
 //! broker 4, which has not fetched yet. The nodes have then stopped cleanly. Beside the directory
 //! of each node is a file `NAME.state` with the metadata that the release has read from it.
 //!
-//! Those files never change. `docs/releasing.md` says how to add the files of a release.
+//! Those files never change. `RELEASING.md` says how to add the files of a release.
 #![allow(clippy::disallowed_methods)] // The tests wait.
 
 use std::collections::BTreeSet;

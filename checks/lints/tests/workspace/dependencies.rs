@@ -1,5 +1,5 @@
-//! The dependencies between the crates equal the table in `docs/architecture.md`. Dependencies that
-//! must never be added to the table are listed here.
+//! The dependencies between the crates equal the table in `allowed_dependencies.md`. Dependencies
+//! that must never be added to the table are listed here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -102,7 +102,7 @@ fn actual_dependencies() -> Dependencies {
 }
 
 fn allowed_dependencies() -> Dependencies {
-    parse_dependency_table(&tree::read(&tree::root().join("docs/architecture.md")))
+    parse_dependency_table(include_str!("allowed_dependencies.md"))
 }
 
 fn name_set(names: &[&str]) -> BTreeSet<String> {
@@ -110,12 +110,12 @@ fn name_set(names: &[&str]) -> BTreeSet<String> {
 }
 
 #[test]
-fn dependencies_equal_the_architecture_document() {
+fn dependencies_equal_the_allowed_dependencies() {
     let wrong = violations(&actual_dependencies(), &allowed_dependencies());
     assert!(
         wrong.is_empty(),
-        "\n{}\nThe allowed dependencies are in the table of docs/architecture.md; adding one is a \
-         decision about the architecture.",
+        "\n{}\nThe allowed dependencies are in allowed_dependencies.md beside this test; adding one \
+         is a decision about the architecture.",
         wrong.join("\n")
     );
 }

@@ -322,8 +322,9 @@ fn types_and_functions_in_pages_exist() {
 
 #[test]
 fn rustdoc_finds_each_of_kafkas_classes_on_the_type_that_the_book_names() {
-    let page = tree::read(&tree::root().join("docs/kafka-classes.md"));
-    let rows: Vec<&str> = page.lines().filter(|line| line.starts_with("| `")).collect();
+    let page = tree::read(&tree::root().join("docs/architecture.md"));
+    let (_, table) = page.split_once("## Kafka's classes").expect("the page has that section");
+    let rows: Vec<&str> = table.lines().filter(|line| line.starts_with("| `")).collect();
     assert!(rows.len() > 20, "only {} rows were found", rows.len());
 
     for row in rows {
@@ -398,11 +399,6 @@ fn the_guide_to_shards_quotes_its_example() {
 }
 
 #[test]
-fn the_guide_to_extensions_quotes_its_example() {
-    assert_quotes("docs/extension.md", &["examples/own_records.rs".into()]);
-}
-
-#[test]
 fn the_guide_to_placers_quotes_its_example() {
     assert_quotes("docs/placement.md", &["examples/hot_placer.rs".into()]);
 }
@@ -411,7 +407,12 @@ fn the_guide_to_placers_quotes_its_example() {
 fn the_guides_to_controllers_and_drivers_quote_their_example() {
     let mut files = tree::rust_files(&tree::root().join("examples/composed"));
     files.push("examples/tests/examples/composed.rs".into());
-    assert_quotes("docs/controller.md", &files);
+
+    // The section on own records quotes another example.
+    let mut controller_files = files.clone();
+    controller_files.push("examples/own_records.rs".into());
+    assert_quotes("docs/controller.md", &controller_files);
+
     files.push("examples/raft_processes/src/failover/broker.rs".into());
     assert_quotes("docs/driver.md", &files);
 
@@ -421,7 +422,7 @@ fn the_guides_to_controllers_and_drivers_quote_their_example() {
     assert!(page.contains(code), "change the page and search.rs in the same way");
 }
 
-/// The first upload to a registry removes this test; see `docs/releasing.md`.
+/// The first upload to a registry removes this test; see `RELEASING.md`.
 #[test]
 fn no_page_claims_that_the_crates_are_published() {
     let mut problems = Vec::new();

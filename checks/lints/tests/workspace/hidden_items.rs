@@ -19,8 +19,8 @@ const ALLOWED: [&str; 9] = [
     "crates/quorate-types/src/lib.rs: pub mod __private {",
 ];
 
-/// What can change in any release: the internal crates of `docs/architecture.md`, the hidden
-/// modules, and the package that is not published.
+/// What can change in any release: the internal crates of `crates/README.md`, the hidden modules,
+/// and the package that is not published.
 const INTERNAL_NAMES: [&str; 8] = [
     "quorate_node",
     "quorate_kafka_node",

@@ -1,7 +1,7 @@
 //! This version opens the directory and the backup of every earlier one, which are in
 //! `tests/formats`.
 //!
-//! Those files never change. `docs/releasing.md` says how to add the files of a release.
+//! Those files never change. `RELEASING.md` says how to add the files of a release.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -2,7 +2,7 @@
 //! `tests/formats`, and refuses a later format.
 //!
 //! Those files never change, and neither do the service and the requests that have led to them.
-//! `docs/releasing.md` says how to add the files of a release.
+//! `RELEASING.md` says how to add the files of a release.
 
 use std::fs;
 use std::path::{Path, PathBuf};
