@@ -40,6 +40,12 @@
 //! | No removal takes the only copy of a committed record, or shrinks the ISR while a remaining replica is out of sync. | the same |
 //! | After the faults, and a drain of the dead brokers that an outage names, each partition has three replicas in sync, unless it has no leader and a replica on a dead broker. | at the end |
 //!
+//! Runs with the repair also add partitions, and half of them have forced elections or topics with
+//! one or two replicas. An unfinished copy must not cause a loss, and a finished copy must survive
+//! a power failure. Half of the runs also rebalance, beside disks that shrink, and their moves must
+//! end. Measurements can be slow, fail or be absent, and the minimum ISR can exceed the number of
+//! replicas. In the last phase the disks are small, and no copy may fill a disk.
+//!
 //! [`run_with_disaster`] also loses the quorum and recovers it.
 //!
 //! The invariants of Raft and of the metadata hold too. `examples/broker_simulation.rs` implements
@@ -82,6 +88,21 @@
 //!
 //! The stories do not know your format. They find records by comparing the files after a long log
 //! with those after a short log. See also [`Replication::CAN_QUARANTINE`].
+//!
+//! # What is not covered
+//!
+//! Where other tests cover a case, they are named in parentheses.
+//!
+//! - The encoding of Produce and Fetch, sockets, and long-polling fetches (`checks/interop/`).
+//! - Topics that are deleted or created again during the faults.
+//! - A directory that is offline at the start, and two copies of a replica (unit tests of
+//!   `quorate-broker`).
+//! - Brokers that cannot report their logs (the controller's scenarios, and the suite
+//!   `lost-disks`).
+//! - Damage to bytes that were synced (unit tests of the example's log).
+//! - `acks=1`, new producer epochs, and replication through `on_follower_caught_up`.
+//! - In the store: the driver with its handshake and TLS, large entries, the limits on queues and
+//!   jobs, the forgetting of writers, and damage that really changes bytes.
 
 mod brokers;
 mod clients;

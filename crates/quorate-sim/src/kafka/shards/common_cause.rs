@@ -8,6 +8,10 @@
 //!    the active controller can restart. A supervisor restarts each worker that crashes.
 //! 3. Within [`RECOVERY_TIME`] after the end of the cause, every shard must be served, without an
 //!    operator.
+//!
+//! A few seeds fail at two limits that `docs/guarantees.md` describes. Either the seed overloads
+//! workers that declare no shard limit, or an outage of the storage begins during planned moves and
+//! ejects their targets.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -14,6 +14,15 @@
 //!
 //! The gaps of all shards and the answers of [`health`] are checked from step 2 on. A violation
 //! does not end the phase, so that the report has all figures.
+//!
+//! # Known failures
+//! About one new history in two hundred violates a bound, and any change of timing draws new
+//! histories. Two cases are known. Both arise because a fetch ends with its segment, and the
+//! simulator's segments can be tiny:
+//!
+//! - The only worker crashes, and needs most of the allowed gap to fetch the log.
+//! - A worker on a slow link passes its trial, but cannot keep up with the records that move its
+//!   share to it. The worker loses its session, is ejected for a minute, and then repeats this.
 
 mod availability;
 mod events;
