@@ -19,7 +19,7 @@ from harness.steps import check, step
 
 NAMED_WITHIN_S = 30
 TIMEOUT_S = 60  # for everything else
-ESTABLISHED_AFTER_S = 20  # the session of a worker without shards; see "Ejection" in docs/design/availability.md
+ESTABLISHED_AFTER_S = 20  # the session of a worker without shards; see shards/crashes.rs of quorate-controller
 BROKERS = [4, 5, 6]
 TENANT_SERVICE = ROOT / "examples" / "tenant_service" / "target" / "debug" / "tenant-service"
 METRIC_NAME = re.compile(r"\b(?:quorate|kafka|process)_\w+")

@@ -8,6 +8,12 @@
 //! | partition epoch | Brokers would ignore changes of the partition. |
 //! | producer id | The records of a new producer would be dropped as duplicates. |
 //! | broker epoch | A new process would be taken for an old one. It is an offset of the log, and jumps with it. |
+//!
+//! A shard that is missing from the recovered log can be added again. An added shard starts at the
+//! epoch of its topic's first shard, so it does not reuse its old epochs either.
+//!
+//! A recovery also revokes all shards and the registrations of workers, and no shard opens for one
+//! session timeout. A lost record may have granted a shard to a worker whose lease is still valid.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -13,6 +13,10 @@
 //! | open | closed | a response fails, overtakes another, or does not continue the log |
 //! | open | closed | the role changes, the leader withdraws its offer, or a voter update is due |
 //!
+//! Kafka's controllers and all observers use a single fetch, and so have Kafka's latency. No
+//! records follow a response of more than 16 KiB until the voter has acknowledged that response, so
+//! a window cannot clog a narrow link.
+//!
 //! # Safety
 //! The argument relies on the follower alone. If the leader responds from a wrong offset, or
 //! messages are lost, repeated or reordered, only time is lost.

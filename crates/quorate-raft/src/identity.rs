@@ -16,6 +16,15 @@
 //! the id and the directory of the entry, and any other replica responds with `INVALID_VOTER_KEY`
 //! (KIP-853). Kafka's controllers do that too, and the leader takes no part.
 //!
+//! If nothing responds as the voter, this process continues at once. Otherwise it waits until the
+//! voter has been silent for five fetch timeouts:
+//!
+//! - With another directory, this process is an observer meanwhile, and neither joins the voters
+//!   nor registers. Afterwards it registers, and with auto-join it replaces the voter.
+//! - With a copy of the directory, this process does not fetch, vote, campaign or register.
+//!   Afterwards it follows the leader and updates the voter's address. It does not vote or campaign
+//!   before that update, because it may lack acknowledged records.
+//!
 //! A process with another directory may also advertise the address of the voter. The leader checks
 //! only that something responds there, so it would add that process, and the process at the address
 //! would request its removal, again and again. So a node that wants to join also probes its own

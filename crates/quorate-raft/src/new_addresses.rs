@@ -14,6 +14,10 @@
 //!    only its peers can reach. As the leader, it stores that address after a majority has fetched.
 //!
 //! Only the default listener is probed, because voters connect to no other.
+//!
+//! The old address of a static voter is the address in `controller.quorum.voters`, and an upgrade
+//! of `kraft.version` stores that address. Failed probes continue, so an address that begins to
+//! work, for example after a change in DNS, is stored without a restart.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -9,6 +9,9 @@
 //! | `KIND.empty` | has only its directory id |
 //! | `KIND.restored~CHECKSUM` | has the data of that backup, and belongs to no cluster yet |
 //! | anything else | belongs to the cluster with this id |
+//!
+//! A directory also counts as empty if it has neither a `meta.properties` file nor a log. Other
+//! entries, such as `lost+found`, are ignored.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -8,6 +8,8 @@
 //! | a call times out while other calls run | becomes a quarter of the number of running calls |
 //! | a call times out alone | returns to the maximum, because concurrency was not the cause |
 //! | a call succeeds within a third of its timeout | grows by one, so that it doubles with each round of calls |
+//!
+//! If no call succeeds, the worker releases its queued shards to other workers.
 
 use std::time::Duration;
 

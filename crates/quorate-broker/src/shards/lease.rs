@@ -14,6 +14,19 @@
 //!    those grants.
 //! 4. **An expired lease only suspends the grants.** After an outage of the controllers the grants
 //!    are valid again. Meanwhile the storage can [confirm](Grant::confirm) them.
+//!
+//! A grant ends for good when the shard's leader epoch changes, or when the worker registers again.
+//! The controller's rules are in `quorate-controller/src/cluster/worker_heartbeat.rs`.
+//!
+//! # When to read the clock
+//! A process can be frozen between any two statements, so any timestamp can be stale when it is
+//! used. The clock is therefore read only where a stale timestamp shortens a lease or prolongs a
+//! session. An own driver must follow the same rule:
+//!
+//! - Read the start of a lease before sending the heartbeat.
+//! - Read the start of a session after dequeuing the heartbeat or the last vote, separately for
+//!   each input.
+//! - Call `Grant::check` after the read from memory.
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -1,5 +1,9 @@
 //! How a request names its shard, so that the worker can tell whether the router had the same
 //! metadata.
+//!
+//! A router holds no lease, so its metadata can be arbitrarily stale. The worker refuses a request
+//! whose topic id or number of shards differs from its own metadata. For the same reason, a router
+//! computes the shard's index and its route from the same image.
 
 use std::fmt;
 use std::str::FromStr;

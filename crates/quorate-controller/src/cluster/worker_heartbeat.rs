@@ -18,6 +18,14 @@
 //! - **A worker must have applied the whole log of its last renewal before its session is extended
 //!   again.** A worker that does not follow the log would never learn that it has to open or close
 //!   a shard. A worker that is catching up has more time (`heartbeat/log_progress.rs`).
+//! - **The session timeout is stored in the worker's registration,** and a new active controller
+//!   starts a full session for every worker. A controller that is configured with a shorter timeout
+//!   would otherwise reassign shards too early.
+//! - **No request revokes a shard under a valid lease.** Unregistering a worker, registering a new
+//!   process with its id, and its own request to be fenced all wait for the session to end.
+//!   Elections, cancellations and deletions wait for the owner's report.
+//! - **A worker states its cluster id when it connects,** so a controller of another cluster cannot
+//!   renew the lease.
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::BrokerRegistration;

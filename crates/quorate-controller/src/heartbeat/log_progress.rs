@@ -8,6 +8,9 @@
 //! have applied by its next heartbeat. On a slow link, one large topic makes all workers miss their
 //! targets. Fencing them would only write more log, so a worker that is catching up is allowed more
 //! time.
+//!
+//! That time ends when the worker lags by three session timeouts, receives nothing from the leader,
+//! or has lost its lease. A worker that has lagged for half a session receives no further shards.
 
 use std::time::Duration;
 

@@ -11,6 +11,9 @@
 //!
 //! So a low rank or a demotion never leaves a shard without an owner. For example, a demoted worker
 //! gets a shard if it is the only one in that shard's pool.
+//!
+//! Only the active controller knows all ranks. So `quorate brokers drain` may find a successor, and
+//! then have to wait for that worker's trial.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};

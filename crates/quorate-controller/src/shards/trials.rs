@@ -3,6 +3,9 @@
 //! A new worker is ready only after its trial, which stops the rollout of a bad release, and an
 //! ejection ends only with a trial. Neither can depend on the balancer, which may be paused, and
 //! moves nothing if there are fewer shards than workers.
+//!
+//! A worker passes without a trial if it is marked, or if there is no shard that it may own. A
+//! single corrupt shard does not stop a rollout, but an outage of the storage does.
 
 use std::sync::Arc;
 use std::time::Duration;

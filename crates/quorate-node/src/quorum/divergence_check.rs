@@ -23,6 +23,25 @@
 //! meanwhile. Otherwise the larger epoch of an old directory would depose the leader of the new
 //! log. The old directory would win the election, and all other nodes would stop instead of this
 //! node.
+//!
+//! # Limits
+//! After a restart, a node knows only that two things are committed: its latest snapshot, and the
+//! first record of the last epoch that contains data records. A difference behind both counts as an
+//! uncommitted tail, and is truncated.
+//!
+//! The epoch history has the last 1,000 epochs, in a tagged field that Kafka skips. There is
+//! nothing to compare in these cases:
+//!
+//! - The logs share no batch, and Kafka wrote the snapshot or the shared epoch is older than the
+//!   history. A node that is behind loads the leader's snapshot, which replaces all of its state.
+//!   But if one log starts exactly where the other ends, in the same epoch, the node appends the
+//!   leader's records.
+//! - The leader's log starts exactly at this node's last record, and that record begins an epoch
+//!   that is in the leader's log but not in its snapshot. The leader then sends its snapshot
+//!   instead of the batch.
+//!
+//! A single voter elects itself without contacting anyone, even if it was started from a copy that
+//! predates the growth of the quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 

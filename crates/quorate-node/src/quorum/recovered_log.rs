@@ -14,6 +14,10 @@
 //! A broker that fetches without an id names its directory, and only the second row applies to it.
 //! A fetcher without a directory is always served, because its log cannot be a source.
 //!
+//! The fetches of a broker with a newer log fail with `BROKER_NOT_AVAILABLE`, and the controller
+//! logs what to do once a minute. The heartbeats and ISR changes of a broker that has not restarted
+//! fail with `STALE_BROKER_EPOCH`.
+//!
 //! Old voters are far behind in their epoch, and no response tells them the new epoch. They can
 //! still learn it, from a broker or from a request that reaches their address, and then elect a
 //! leader of a larger epoch. So a recovered node believes an epoch only from a peer that is shown

@@ -17,6 +17,13 @@
 //!
 //! Responses to voters and small responses never wait. Neither does a Fetch that allows no wait,
 //! such as that of a divergence check.
+//!
+//! # Limits
+//! - A new reader waits for the first turns of other new readers, and all readers are new to a new
+//!   leader. Each 2 MiB for slow readers ahead in the queue cost half a second.
+//! - A narrow link that only the readers share is overloaded until each reader has had one turn.
+//!   The leader cannot tell that link from some slow readers, and favours the healthy readers.
+//! - Below about 2 Mbit/s at the leader, the turns no longer limit the number of transfers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
