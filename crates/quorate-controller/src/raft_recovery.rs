@@ -77,8 +77,17 @@ pub enum RecoveryError {
 /// its brokers that returns from a clean shutdown leads. Without that feature, a partition can end
 /// up waiting for a lost broker, until an operator elects another replica.
 ///
-/// **The changes that only the lost nodes had are gone.** If a replica left an ISR in such a
-/// change, it can be elected again, which loses the data that was acknowledged without it.
+/// **The changes that only the lost nodes had are gone:**
+///
+/// - If a replica left an ISR in such a change, it can be elected again, which loses the data that
+///   was acknowledged without it.
+/// - After a lost reassignment or a lost topic, a broker removes replicas as
+///   `RemovalReason::Unknown`. Keep their data, which may be the only copy.
+/// - A manager's tables are rolled back too, so a counter in a table can issue the same value
+///   twice. If you use a counter as a fencing token, combine it with a broker epoch or a leader
+///   epoch, which never repeat.
+/// - A lost upgrade lets old versions of your program join again, so finalize its level again when
+///   three voters have joined.
 ///
 /// # Errors
 /// See [`RecoveryError`].

@@ -74,6 +74,10 @@ struct Message<P> {
 /// assert_eq!(read, Some(CommittedData::Batch(batch)));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+///
+/// This type formats the storages and sends Raft's messages itself. To test your own code for those
+/// two tasks, make that code generic over `RaftStorage`, and run it on a `MemoryRaftStorage`. To
+/// simulate a crash, take the storage out with `StoredRaft::into_storage`, and open it again.
 #[derive(Debug)]
 pub struct InMemoryCluster<P: RaftPayload + Clone = Vec<u8>> {
     now: MonoTime,

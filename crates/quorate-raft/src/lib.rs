@@ -7,7 +7,7 @@
 //!
 //! Start with [`StoredRaft`], which is one node on a [`RaftStorage`] of your choice. It does
 //! everything that concerns the disk, so you only send its messages and tell it the time. Its
-//! documentation has an example, and the guide `docs/raft.md` has a whole program with four nodes.
+//! documentation has an example, and the guide `docs/raft.md` explains a whole program.
 //!
 //! Inside is [`Raft`], the state machine itself. Its peers can be controllers and brokers of Kafka
 //! 4.0 to 4.4. It follows these Kafka Improvement Proposals (KIPs):
@@ -83,6 +83,11 @@
 //! A fetch response with records is not withheld, so a follower may have the records on disk before
 //! the leader does.
 //!
+//! Without a `StoredRaft`, take a snapshot in this order: sync the snapshot, pass
+//! `RaftInput::SnapshotAdded`, delete the old records, and pass `RaftInput::LogStartMoved`. The
+//! snapshot must contain the result of `Raft::version_and_voters_before`. At a restart, use
+//! `LogSummary::after_snapshot`.
+//!
 //! # Invariants
 //! - An epoch has at most one leader. A node never takes back a vote or returns to an earlier
 //!   epoch, even after a restart. This invariant requires disks that keep their data. A dynamic
@@ -144,7 +149,7 @@
 //! - `serde` implements `Serialize` and `Deserialize` for what a driver sends and stores: the
 //!   messages in [`rpc`], [`RaftBatch`], [`ElectionState`] and [`DiskReplacement`]. Use a format
 //!   with field names, such as CBOR. The fields that a later release adds are then safe to omit and
-//!   to ignore.
+//!   to ignore. These forms are not Kafka's wire format, which `quorate-protocol` implements.
 //! - `conformance` adds the test suite for a [`RaftStorage`].
 //! - `test-util` adds `InMemoryCluster`, which runs a quorum of `StoredRaft`s in memory for tests.
 #![forbid(unsafe_code)]

@@ -1,8 +1,30 @@
 //! The engine's log on raft-rs.
 //!
-//! raft-rs numbers entries, and the engine numbers records. So each entry carries its batches with
-//! the offset of their first record. The epoch is the entry's term. Entries of raft-rs itself, such
-//! as the empty one of a new leader, have no offsets.
+//! An adapter for any Raft library has to bridge these differences. `node.rs` has the part that
+//! drives the engine.
+//!
+//! - **One entry of the library's log holds several records.** The library gives each entry an
+//!   index, but the engine needs an offset for each record. Store the offset of the first record in
+//!   each entry, and use the entry's term as its epoch. Entries that the library writes itself,
+//!   such as voter changes, need no offsets.
+//! - **A new leader does not know the next offset yet.** Wait until the first entry of its own term
+//!   is applied, and then call `Engine::become_leader` with the end of the applied records.
+//! - **The library may append a proposal under another leader.** raft-rs forwards the proposals of
+//!   followers, so the adapter refuses an append unless this node leads that epoch. If your library
+//!   proposes asynchronously, also store the epoch in which the engine proposed the entry. Such a
+//!   library can append the entry in a later term. If the entry's term differs from the stored
+//!   epoch, skip the entry, because its records were decided on a stale state.
+//! - **An administrative request that writes nothing needs proof that this node still leads.** Raft
+//!   libraries call that proof a *read index*. Request it in `Log::confirm_leadership`, and pass
+//!   the library's confirmation to `Engine::on_read_confirmed`. The engine holds the response back
+//!   until then.
+//! - **Only the library knows the voters.** Return them from `Log::other_voters`, or the controller
+//!   refuses upgrades of features.
+//! - **A snapshot has two positions.** Store the library's index together with the engine's offset
+//!   and epoch.
+//!
+//! This program does not send snapshots to lagging followers, because the in-memory storage of
+//! raft-rs has no place for their content.
 
 use std::mem;
 

@@ -238,6 +238,9 @@ impl BrokerHeartbeatManager {
     /// The evidence may be wrong. So a later heartbeat cancels the fencing, and no other process
     /// can take the broker's id until its next heartbeat is overdue. The call has no effect on a
     /// worker with a lease, or on a broker that has since registered with another epoch.
+    ///
+    /// With a `RaftController`, this value is the field `managers.sessions` of `soft_state_mut`,
+    /// and `broker` is the registration in the controller's image.
     pub fn on_broker_crashed(&mut self, broker: &BrokerRegistration, now: MonoTime) {
         // If the worker is alive, it serves reads from its memory until the lease ends.
         if broker.worker.as_ref().is_some_and(|worker| worker.has_lease) {

@@ -354,9 +354,10 @@ fn extreme_timeouts_and_times_cause_no_overflow_and_no_endless_loop() {
 }
 
 #[test]
-fn the_guide_and_the_rustdoc_list_the_same_duties() {
+fn the_guide_links_to_the_duties_that_the_rustdoc_lists() {
     let guide = include_str!("../../../../docs/raft.md");
-    assert!(guide.contains(include_str!("../../src/driver_duties.md")));
+    assert!(guide.contains("(../crates/quorate-raft/src/driver_duties.md)"));
+    assert!(include_str!("../../src/lib.rs").contains("driver_duties.md"));
 }
 
 #[test]
