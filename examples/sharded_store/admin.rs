@@ -1,4 +1,9 @@
 //! The steps that keep the controllers and the shared directory in agreement.
+//!
+//! The directory has a random id. The manager's tables record that id, the directory's path, and
+//! which shards have a file, so another directory, a copy or a missing file is an error. However, a
+//! new cluster accepts any directory, and so do controllers that are restored from a backup from
+//! before the first worker.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-# One image for the controllers, the workers and the routers; see docs/tenant-service.md.
+# One image for the controllers, the workers and the routers; see README.md in this directory.
 # Build it in the root of the repository:
 #
 #   docker build --file examples/tenant_service/Dockerfile --tag tenant-service .

@@ -1,4 +1,4 @@
-# The tenant service, for Kubernetes 1.31 or later; see docs/tenant-service.md.
+# The tenant service, for Kubernetes 1.31 or later; see README.md in this directory.
 # Set the image, CLUSTER_ID and both values of STORAGE, and create the secrets, before you apply it.
 # No container has a limit for the CPU, because throttling would delay heartbeats.
 apiVersion: v1

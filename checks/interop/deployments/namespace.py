@@ -13,7 +13,7 @@ from harness.runbook import STEP
 from harness.steps import check
 
 KUBERNETES_GUIDE = ROOT / "docs" / "operations" / "kubernetes.md"
-TENANT_GUIDE = ROOT / "docs" / "tenant-service.md"
+TENANT_GUIDE = ROOT / "examples" / "tenant_service" / "README.md"
 WAIT_SECONDS = 300
 
 

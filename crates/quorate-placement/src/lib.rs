@@ -79,8 +79,3 @@ pub use topic::{TopicDescriber, TopicDescription};
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;
-
-/// Runs the code in the guide to testing balancers as a doctest.
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/balancer-tests.md")]
-struct BalancerTests;

@@ -1,5 +1,4 @@
-//! A key-value service for many tenants: the program of `docs/tenant-service.md`, which takes it to
-//! production.
+//! A key-value service for many tenants. This package's `README.md` takes it to production.
 //!
 //! ```text
 //! client ── HTTP ──► router ── HTTP ──► worker ──► one SlateDB per shard, in an object store

@@ -3,6 +3,8 @@
 //! Workers measure and report at different moments. When traffic begins everywhere, the worker that
 //! has reported last seems to have many times the load of the others, and would lose its shards for
 //! nothing.
+//!
+//! After such a change, the averages of the loads need up to about 20 seconds to become steady.
 
 use std::time::Duration;
 

@@ -68,6 +68,9 @@ impl Plugins {
     /// more than 30 seconds or proposes moves that are not allowed, only that plan or those moves
     /// are lost. Its view contains replicated partitions only while a marked broker leads
     /// partitions, or if `quorate.balancer.leader.return.enable` is set.
+    ///
+    /// While four calls hang, the controller makes no further call. `quorate health` reports the
+    /// failures of a balancer.
     #[must_use]
     pub fn with_balancer(self, balancer: impl Balancer + 'static) -> Plugins {
         Plugins { balancer: Arc::new(balancer), ..self }

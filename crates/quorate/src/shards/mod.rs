@@ -61,6 +61,58 @@
 //! controller.shutdown().await?;
 //! # Ok(()) }
 //! ```
+//!
+//! # Start with one controller
+//!
+//! Workers can keep serving while the controllers are down, with `Grant::confirm`. So a small
+//! system can start with one controller on a persistent volume. Take backups, because no other
+//! controller has a copy of the metadata.
+//!
+//! A single controller that finds an empty volume cannot tell whether the cluster is new or its
+//! data was lost. So bootstrap the cluster once, by starting the controller by hand with
+//! `StartMode::Standalone`. Then deploy the controller without that mode. If the volume is ever
+//! lost, the controller then refuses to start instead of creating a second cluster.
+//!
+//! To grow to three controllers:
+//!
+//! 1. Restart controller 1 with the address list `a:9093,b:9093,c:9093`.
+//! 2. Start controllers 2 and 3 with the same list and empty volumes. They copy the metadata from
+//!    controller 1 and become voters. Check the voters with `quorate quorum status`.
+//! 3. Pass the new list to the workers and routers in their next deploy.
+//!
+//! # Split and merge
+//!
+//! The number of shards in a topic can only grow. If you need key ranges that split and merge, give
+//! each range its own topic with a single shard, and list the ranges in a table of your manager. A
+//! split then takes three steps:
+//!
+//! 1. In one transaction, the manager creates topics for the new ranges, and sets a "frozen" flag
+//!    in the old range's table entry.
+//! 2. The owner of the old range watches the metadata with `WorkerHandle::watch`, and sees the
+//!    flag. The owner stops writing, flushes, and notifies the manager. If the owner dies before it
+//!    has finished, the next owner sees the flag and performs this step.
+//! 3. When the manager receives the notification, it replaces the old range with the new ranges in
+//!    the table, and deletes the old topic. The owners of the new ranges start serving.
+//!
+//! The new owners read the old range's data from the storage. So when the old topic is deleted,
+//! your `close` must keep any data that the new owners still need, even though its reason is
+//! `Deleted`.
+//!
+//! # Settings of your own
+//!
+//! Store a per-topic setting in a table if only your code reads the value. Use a topic
+//! configuration if the controller should validate the value, or if Kafka's tools or a placer need
+//! it.
+//!
+//! Declare the configuration with `Plugins::with_topic_config`, set it with `Tx::set_topic_config`
+//! or `TopicSpec::with_config`, and read it from the `configs` of `ShardInfo::image`. The image
+//! contains only values that were set explicitly, so fall back to the key's default. A value may
+//! have 256 bytes, unless you raise that limit with `ConfigKey::with_max_value_bytes`.
+//!
+//! # What a manager can look up
+//!
+//! `MetadataImage::shard_phase` returns a shard's owner, `MetadataImage::worker` a worker's
+//! address, and `MetadataImage::broker_settings` its labels.
 
 mod dyn_runner;
 mod worker;

@@ -128,6 +128,9 @@ impl WorkerSpec {
     /// an outage of any length, but **they can be stale**: another worker may own the shard.
     /// [`Grant::confirm`](crate::shards::Grant::confirm) serves through an outage without that
     /// risk.
+    ///
+    /// Keep calling `Grant::check` after each read. The check still fails once the worker knows
+    /// that it has lost the shard.
     pub fn without_lease(mut self) -> WorkerSpec {
         self.config.has_lease = false;
         self

@@ -64,6 +64,9 @@ impl WorkerStatus {
     ///
     /// A worker serves its trial shard before it is ready, so routers must be able to reach it.
     ///
+    /// The trial takes place even if the balancer is paused, or there are fewer shards than
+    /// workers. The shards of a new topic do not wait for the trial.
+    ///
     /// Readiness does not depend on the lease or on contact with the controllers. Otherwise an
     /// outage of the controllers would take all workers out of service at once, although they can
     /// still serve. Alert on `lease_remaining` and `since_controller_contact` instead.

@@ -5,6 +5,16 @@
 //! names the first violated [`BalancerProperty`], with the smallest case that was found to violate
 //! it.
 //!
+//! The suite looks for bugs that otherwise show only in production: a balancer may move shards back
+//! and forth forever, assign work to a node that is being decommissioned, or ignore its concurrency
+//! limit during a drain. The clusters begin with up to 6 workers and 80 shards, and the suite takes
+//! a few seconds. The suite cannot interrupt your balancer, so a balancer that never returns makes
+//! the test hang.
+//!
+//! If your balancer violates a property on purpose, switch the property off with
+//! `BalancerSuite::without`. To filter its moves before it proposes them, your balancer can use
+//! `MoveChecker`.
+//!
 //! ```
 //! use quorate_placement::balancer::conformance::{BalancerProperty, BalancerSuite};
 //! use quorate_placement::balancer::{Balancer, BalancerPlan, ClusterView, MoveLimits};
