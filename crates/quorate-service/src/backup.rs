@@ -3,9 +3,9 @@
 //! A backup has the format of those of controllers
 //! ([`BackupWriter`](quorate_storage::BackupWriter)), and is restored by the same code
 //! ([`write_directory`]). It contains the id of the deployment, and a snapshot at whose end the log
-//! continues, so offsets never repeat. It contains no voters. The nodes that are restored from it
-//! bootstrap a new deployment, so no directory of an earlier one can mix with them, not even one
-//! that was restored from the same file.
+//! continues, so only the offsets after the backup repeat. It contains no voters. The nodes that
+//! are restored from it bootstrap a new deployment, so no directory of an earlier one can mix with
+//! them, not even one that was restored from the same file.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -156,6 +156,6 @@ pub mod prelude {
 mod pages {
     #[doc = include_str!("../README.md")]
     struct Readme;
-    #[doc = include_str!("../../../docs/simulation.md")]
-    struct SimulationPage;
+    #[doc = include_str!("../../../docs/service.md")]
+    struct ServicePage;
 }

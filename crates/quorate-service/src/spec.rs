@@ -95,6 +95,9 @@ impl<S: StateMachine> ServiceSpec<S> {
     /// Serves `/livez`, `/readyz` and `/metrics` over HTTP at this address, such as `:9404`,
     /// without authentication. The listener opens before the node reads its files, and closes with
     /// the node. This method needs the feature `http`.
+    ///
+    /// `/livez` fails if a single call to your state machine has been running for 15 seconds. If
+    /// your program already has an HTTP server, use `RunningService::metrics` instead.
     #[cfg(feature = "http")]
     pub fn with_http_address(self, address: &str) -> ServiceSpec<S> {
         ServiceSpec { http_address: Some(address.to_owned()), ..self }
@@ -110,7 +113,8 @@ impl<S: StateMachine> ServiceSpec<S> {
     /// Lets the node listen beyond loopback without requiring certificates. Anybody who can connect
     /// can then read and change the service, so only trusted machines may reach its ports.
     ///
-    /// Without this call such a node stops, unless its deployment was created by quorate 0.1.
+    /// Without this call such a node stops, unless its deployment was created by quorate 0.1. That
+    /// exception also holds on a replaced disk, and after a restore.
     pub fn with_open_access(self) -> ServiceSpec<S> {
         self.access.allow_open_access();
         self
