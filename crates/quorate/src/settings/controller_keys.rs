@@ -26,7 +26,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
             supported_key("controller.quorum.bootstrap.servers", ""),
             supported_key("controller.quorum.voters", ""),
             supported_key("controller.quorum.auto.join.enable", ""),
-            supported_key("quorate.bootstrap.enable", "quorate only: permits controllers with [empty directories](../docs/operations/containers.md#empty-directories) to begin a new cluster. Set it only for the first start, together with `CLUSTER_ID`. The key has no effect in a properties file"),
+            supported_key("quorate.bootstrap.enable", "quorate only: permits controllers with [empty directories](../docs/operations/running.md#empty-directories) to begin a new cluster. Set it only for the first start, together with `CLUSTER_ID`. The key has no effect in a properties file"),
             supported_key("controller.quorum.election.timeout.ms", "a value below 1 is treated as 1"),
             supported_key("controller.quorum.fetch.timeout.ms", "a value below 1 is treated as 1"),
             supported_key("controller.quorum.request.timeout.ms", "a value below 1 is treated as 1"),
@@ -134,7 +134,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
         keys: &[
             supported_key("broker.session.timeout.ms", "a value below 1 is treated as 1"),
             supported_key("broker.heartbeat.interval.ms", "a value below 1 is treated as 1"),
-            supported_key("quorate.fence.crashed.brokers", "quorate only: if true, the active controller [fences a broker as soon as the broker's process is gone](../docs/operations/crashed-brokers.md). To detect a crash, the controller connects to the brokers' listeners"),
+            supported_key("quorate.fence.crashed.brokers", "quorate only: if true, the active controller [fences a broker as soon as the broker's process is gone](../docs/operations/health.md#crashed-brokers). To detect a crash, the controller connects to the brokers' listeners"),
         ],
     },
     SettingKeySection {
@@ -201,7 +201,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
         title: "Security",
         is_for_topics: false,
         keys: &[
-            supported_key("authorizer.class.name", "the only supported class is `org.apache.kafka.metadata.authorizer.StandardAuthorizer`. If you neither set this key nor install [your own authorizer](../docs/authorizer.md), every request is allowed"),
+            supported_key("authorizer.class.name", "the only supported class is `org.apache.kafka.metadata.authorizer.StandardAuthorizer`. If you neither set this key nor install [your own authorizer](../docs/operations/security.md#authorize-with-your-own-rules), every request is allowed"),
             supported_key("quorate.open.access", "quorate only: lets a controller of a [new cluster](../docs/operations/security.md) listen beyond loopback without an authorizer"),
             supported_key("quorate.protected.topics", "quorate only: a regular expression that selects the [topics that cannot be deleted](../docs/operations/security.md#protected-topics). The expression must match the whole topic name"),
             supported_key("super.users", "the principals whose requests are always allowed, separated by semicolons, for example `User:admin;User:ops`"),
@@ -222,8 +222,8 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
         keys: &[
             supported_key("controller.quota.window.num", "a client's unused `controller_mutation_rate` quota accumulates for at most this many windows"),
             supported_key("controller.quota.window.size.seconds", ""),
-            supported_key("quorate.metrics.listener", "quorate only: the `host:port` of the HTTP server for [metrics](../docs/operations/monitoring.md), [probes](../docs/operations/health.md#probes) and the [status page](../docs/operations/health.md#the-status-page). The server has no authentication, and runs only if you set this key"),
-            supported_key("quorate.status.page.names.enable", "quorate only: whether the [status page](../docs/operations/health.md#the-status-page) shows the cluster id and the names of topics, hosts and racks. By default, the page shows them only on loopback, and only without an authorizer"),
+            supported_key("quorate.metrics.listener", "quorate only: the `host:port` of the HTTP server for [metrics](../docs/operations/monitoring.md), [probes](../docs/operations/monitoring.md#probes) and the [status page](../docs/operations/monitoring.md#the-status-page). The server has no authentication, and runs only if you set this key"),
+            supported_key("quorate.status.page.names.enable", "quorate only: whether the [status page](../docs/operations/monitoring.md#the-status-page) shows the cluster id and the names of topics, hosts and racks. By default, the page shows them only on loopback, and only without an authorizer"),
             ignored_key("controller.performance.sample.period.ms", "quorate does not have Kafka's controller performance monitor"),
             ignored_key("controller.performance.always.log.threshold.ms", "quorate does not have Kafka's controller performance monitor"),
             ignored_key("server.max.startup.time.ms", "a controller waits for its quorum without a time limit"),
