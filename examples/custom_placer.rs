@@ -7,6 +7,19 @@
 //!
 //! The placer declares its preference as a rule. So a rebalance keeps the leaders in the producers'
 //! rack, and the conformance suite does not expect leaders in other racks.
+//!
+//! This part of the report shows the price:
+//!
+//! ```text
+//! All leaders            Kafka's stripes                    Leaders at home
+//!   broker 1 in rack-1   █████             40 (fair: 40)    ████████████████ 120 (fair: 120)
+//!   broker 3 in rack-2   █████             40 (fair: 40)                       0 (fair: 0)
+//!
+//! Of the 240 new partitions, at most so many                Kafka's stripes   Leaders at home
+//!   go offline when a rack fails                            0                 0
+//!   are left with one replica when a rack fails             0                 0
+//!   get the same new leader when a broker fails             17                34
+//! ```
 
 use quorate_placement::conformance::{PlacerProperty, PlacerSuite};
 use quorate_placement::{

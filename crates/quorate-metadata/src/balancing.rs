@@ -9,6 +9,9 @@
 //!
 //! A controller refuses invalid values. The readers here skip an invalid value that another
 //! controller has accepted.
+//!
+//! Only IncrementalAlterConfigs deletes these values. The older AlterConfigs keeps them, or a tool
+//! that writes back what it has read would end a drain.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -32,6 +32,8 @@ pub enum InvalidTopicName {
 
 /// Checks the name of a topic.
 ///
+/// A name has 1 to 249 ASCII letters, digits, `.`, `_` and `-`, and is neither `.` nor `..`.
+///
 /// ```
 /// use quorate_metadata::check_topic_name;
 ///

@@ -34,6 +34,9 @@
 //! A process that is frozen or cannot be reached from here counts as gone. If that process returns
 //! and finds its entry replaced, it waits in turn. A copy that advertises the address of its
 //! original is not noticed, nor is a second process in a static quorum.
+//!
+//! Observers and static voters with the same id detect each other through their registrations
+//! instead. They log `another process registers as controller`, followed by the id.
 
 use std::fmt;
 use std::time::Duration;

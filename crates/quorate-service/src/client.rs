@@ -195,6 +195,9 @@ impl<S: StateMachine> Client<S> {
     /// response and changes nothing. The service remembers the last 100,000 requests, and all
     /// requests of the last minute.
     ///
+    /// Create one id with `ServiceRequestId::random()`, and pass it on every attempt, including the
+    /// first.
+    ///
     /// # Errors
     /// See [`RequestError`]. After [`RequestError::OutcomeUnknown`] submit the request again with
     /// the same id. The timeout of the retry must end within a minute after the first submission

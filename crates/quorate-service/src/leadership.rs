@@ -13,6 +13,17 @@ use tokio::sync::watch;
 /// below the largest that it has seen. The service itself can compare the token with
 /// [`Changes::epoch`](crate::Changes::epoch).
 ///
+/// How to check the token depends on who receives the work:
+///
+/// - **An external system** should store the largest epoch that it has seen, and reject work with a
+///   smaller epoch. The check and the work must be one transaction, for example `UPDATE exports SET
+///   data = $1, epoch = $2 WHERE epoch <= $2`.
+/// - **The service itself** forwards a former leader's request to the new leader. Include the
+///   epoch's number, `epoch.0`, in the request, and let `handle` reject the request if that number
+///   differs from `changes.epoch().0`.
+/// - **A system that cannot check a token,** such as a mail server, must tolerate duplicate and
+///   late work.
+///
 /// ```
 /// use quorate_service::{Epoch, Leadership};
 ///

@@ -34,6 +34,24 @@ pub type EncodingError = Box<dyn std::error::Error + Send + Sync>;
 ///
 /// Only the leader handles requests. Every node applies the records in the same order. The value
 /// itself holds configuration only; it is not replicated.
+///
+/// # Rolling upgrades
+///
+/// During a rolling upgrade, the nodes run different versions of your program, and the log still
+/// contains records that earlier versions wrote. These rules keep the versions compatible:
+///
+/// - **Reject unknown fields** with `#[serde(deny_unknown_fields)]` on every type in a record. A
+///   node that cannot decode a record then stops. Otherwise it drops the field, and its next
+///   snapshot makes that loss permanent.
+/// - **Keep old records readable.** Never remove a variant or a field. To retire a field, make it
+///   optional in one release, and stop writing it in the next.
+/// - **Keep the meaning of old records.** `apply` must treat an old record exactly as the earlier
+///   version did.
+/// - **Introduce a new variant or field in two releases.** The first release applies it, and keeps
+///   it in snapshots once it has seen it. Only the second release pushes it. Make a new field an
+///   `Option` with `#[serde(default, skip_serializing_if = "Option::is_none")]`.
+/// - **Upgrade the clients last.** An old leader rejects an unknown kind of request with
+///   `RequestError::Incompatible`.
 pub trait StateMachine: Sized + Send + 'static {
     /// The replicated state. It is cloned for every read and for every snapshot, so clones must
     /// be cheap, like those of [`OrdMap`](crate::OrdMap).

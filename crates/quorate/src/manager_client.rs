@@ -85,6 +85,9 @@ impl<M: Manager> ManagerClient<M> {
     /// manager blocks, the call ends early with [`ClientError::OutcomeUnknown`]. Failures to
     /// connect and refusals by standby controllers do not count.
     ///
+    /// The client gives up because a manager that blocks for seconds causes an election, and each
+    /// retry would cause another. The error names the three leaders.
+    ///
     /// # Errors
     /// See [`ManagerCallError`].
     pub fn call(

@@ -82,6 +82,21 @@
 //!
 //! Data in storage that all nodes reach needs no replicas; see [`shards`](crate::shards).
 //!
+//! # Threads
+//! Produce and Fetch run on the user's tasks, and never enter the event loop:
+//!
+//! ```text
+//!  event loop                           a blocking thread           the user's tasks
+//!
+//!  Broker ── StorageJob ──────────────► ReplicaStorage ── role ───► Produce, Fetch
+//!    ▲ │     Recover, Assign, Measure, Close  │                        │
+//!    │ │ ◄── StorageJobResult ────────────────┘                        │ on_append,
+//!    │ │                                                               │ on_follower_fetch,
+//!    │ │                                                               ▼ high_watermark
+//!    │ └──── metadata, lag checks, responses ────────────────────► SharedIsr of a leadership
+//!    └────── a proposed ISR, a failed directory (wakes the loop) ──────┘
+//! ```
+//!
 //! Kafka: `ReplicaManager.applyDelta`, `LogManager`, `Partition`, `ReplicaFetcherThread`.
 
 mod checked_log;

@@ -149,6 +149,10 @@ impl Grant {
     /// concurrent requests wait for the same read. `is_newest_fence` is not called while the lease
     /// is valid. A worker that is configured without a lease always asks the storage.
     ///
+    /// Linearizability holds for a topic id, not for a topic name. If you delete a topic and create
+    /// another with the same name, a partitioned worker may still serve the old topic. Its view of
+    /// your tables and of the number of shards can be arbitrarily stale too.
+    ///
     /// # Errors
     /// If the grant has ended, or the storage has not confirmed the grant. After a durable write,
     /// the outcome of that write is then unknown: the next owner may have read the data. Do not

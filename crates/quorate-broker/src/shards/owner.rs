@@ -23,6 +23,14 @@ pub type ShardError = Box<dyn Error + Send + Sync>;
 /// Calls for one shard are in order, and calls for different shards run concurrently. Calls must
 /// not block the thread. A call that fails or panics affects only its own shard. The same holds for
 /// a call that exceeds its timeout, whose future is dropped.
+///
+/// With the default timeouts, a failed call has these effects:
+///
+/// | Failure | What happens |
+/// |---|---|
+/// | `prepare` fails or takes over two minutes. | The move is cancelled. If the current owner is shutting down, the shard moves without a warm-up. |
+/// | `open` fails, panics or takes over 30 s. | Another worker immediately tries to open the shard. Further attempts use exponential backoff, with delays of up to 10 s. |
+/// | `close` fails, panics or takes over 30 s. | The next owner opens the shard anyway, as it would after a crash. |
 pub trait ShardOwner: Send + Sync + 'static {
     /// An open shard.
     type Shard: Send + Sync + 'static;
@@ -83,6 +91,9 @@ pub trait ShardOwner: Send + Sync + 'static {
     /// memory, or the work since the last call, such as `shard.requests.swap(0, Relaxed)`. Do not
     /// average: the library averages over about a minute, and keeps the average when the shard
     /// moves. An average below 0.1 counts as 0.1.
+    ///
+    /// An average of your own would restart at zero after each move, so the new owner would look
+    /// underloaded and attract more and more shards.
     fn load(&self, shard: &Self::Shard) -> Option<u64> {
         let _ = shard;
         None

@@ -32,6 +32,11 @@ pub use self::view::{
 /// The controller moves the shards of draining and demoted workers itself, to the emptiest worker.
 /// A rolling replacement then moves each shard once, provided that the balancer does not fill a new
 /// worker before the [`fill_delay`](ClusterView::fill_delay).
+///
+/// The balancer runs on a separate thread. The controller discards moves that are not allowed, and
+/// discards the whole plan if the balancer panics or takes more than 30 s. A thread cannot be
+/// stopped, so the controller starts no further plan while four abandoned plans still run.
+/// `quorate health` reports these failures.
 pub trait Balancer: Send + Sync {
     /// Returns the next moves, the most urgent first. With the moves in flight, they must stay
     /// within `limits`.

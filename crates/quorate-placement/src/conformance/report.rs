@@ -119,6 +119,9 @@ impl PlacerSuite {
     /// measures the results. Each topic has `partitions` partitions of `replication_factor`
     /// replicas.
     ///
+    /// The charts include the replicas and leaders that were there before. A cluster of more than
+    /// 16 brokers gets only a summary with its extremes.
+    ///
     /// ```
     /// use quorate_placement::conformance::PlacerSuite;
     /// use quorate_placement::{StripedPlacer, UsableBroker};

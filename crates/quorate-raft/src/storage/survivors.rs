@@ -12,9 +12,22 @@ use super::{CommittedData, RaftStorage, RaftStorageError, StorageIdentity, faile
 /// The storages of the stopped nodes of a cluster that has lost its majority, or whose voters all
 /// have new addresses. They are only read.
 ///
-/// Rebuild your state from the newest log, and pass that state to
-/// [`StoredRaft::recover`](crate::StoredRaft::recover). For the metadata of a controller,
-/// `quorate_controller::recover_cluster` does both.
+/// A recovery takes these steps. For the metadata of a controller,
+/// `quorate_controller::recover_cluster` makes the calls of steps 1 to 3.
+///
+/// 1. Stop all nodes, and pass their storages to `Survivors::read`. Include the observers, which
+///    may have newer records than the surviving voters. The storages are only read.
+/// 2. Rebuild your state from `Survivors::read_newest`, which returns the same data as
+///    `StoredRaft::read_committed`.
+/// 3. Pass the encoded state to `StoredRaft::recover`, with an empty storage. That storage becomes
+///    the only voter of a new cluster.
+/// 4. Let all other nodes `join` with empty storages, and the new cluster id. That id keeps the old
+///    nodes out if they ever return.
+///
+/// **The records that only the lost nodes had are gone, even if they were acknowledged.** In turn,
+/// the uncommitted records of the newest log take effect. The new log continues at a larger epoch
+/// and offset than the lost nodes can have reached. If your state has counters that others
+/// remember, raise them by a margin in step 2.
 ///
 /// ```
 /// use quorate_raft::{CommittedData, Config, MemoryRaftStorage, StoredRaft, Survivors};

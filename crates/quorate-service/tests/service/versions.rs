@@ -1,4 +1,4 @@
-//! Nodes with different versions of a service work together, as docs/service.md describes.
+//! Nodes with different versions of a service work together, as `StateMachine` describes.
 //!
 //! 1. `first` counts votes.
 //! 2. `second` can withdraw a vote, which needs a new record, and remembers how many were

@@ -113,6 +113,27 @@
 //!
 //! `MetadataImage::shard_phase` returns a shard's owner, `MetadataImage::worker` a worker's
 //! address, and `MetadataImage::broker_settings` its labels.
+//!
+//! # Many shards on one worker
+//!
+//! A worker that applies the changes of the metadata too slowly is fenced. If a worker owns tens of
+//! thousands of shards, build it with `--release`.
+//!
+//! # After a restore from a backup
+//!
+//! The restored controllers lack the topics that are newer than the backup, and have the topics
+//! that were deleted since. The examples `sharded_store` and `tenant_service` repair that with a
+//! command `adopt`, which follows these rules:
+//!
+//! - Create a topic for each stored data set that has no topic and no tombstone. The grants of that
+//!   topic start again at epoch zero, so add a number that exceeds every stored fence.
+//! - Delete the topics whose data has a tombstone again. Until then, let `open` fail if it finds a
+//!   tombstone, unless the topic is being deleted.
+//!
+//! # Retried deletions
+//!
+//! `quorate topics delete` deletes a topic by its id. But Kafka's protocol cannot tell the
+//! command's retry from a second deletion, which abandons the data of shards that keep failing.
 
 mod dyn_runner;
 mod worker;

@@ -531,6 +531,11 @@ impl<O: ShardOwner> RunningWorker<O> {
     /// [tells running requests to end](crate::shards::Grant::closing), and closes the remaining
     /// shards without waiting for their next owners. Dropping the future crashes the worker.
     ///
+    /// Every shard is flushed in time if its in-flight requests and your `close` together take
+    /// less than half of the timeout. On a worker with more than 256 shards, they must take less
+    /// than a quarter, because the worker limits its concurrent calls until three quarters of the
+    /// timeout have passed.
+    ///
     /// # Errors
     /// - If shards are still open at the timeout, or their `close` has failed or timed out. The
     ///   error names them.

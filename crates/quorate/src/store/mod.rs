@@ -43,6 +43,11 @@
 //! broker.shutdown().await?;
 //! # Ok(()) }
 //! ```
+//!
+//! # Threads
+//!
+//! One thread drives the core of the store, which is in `quorate-broker`, and owns the connections
+//! to the other nodes. Syncs and the reads of old entries run as jobs in a pool.
 
 mod connections;
 mod event_loop;

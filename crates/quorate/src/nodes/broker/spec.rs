@@ -77,6 +77,26 @@ pub struct BrokerListener {
 /// broker.shutdown().await?;
 /// # Ok(()) }
 /// ```
+///
+/// # Retries
+///
+/// The library forwards admin requests to the active controller, and retries them if the connection
+/// is lost, as Kafka does. They are therefore delivered at least once. For example, a retried
+/// CreateTopics can fail with TOPIC_ALREADY_EXISTS. CreateDelegationToken and changes to the voters
+/// are never retried. Their client receives REQUEST_TIMED_OUT, and must check whether the request
+/// took effect.
+///
+/// # Other designs
+///
+/// - **Manage the sockets yourself.** Create a `Session` for each connection with
+///   `BrokerHandle::session`, and pass every frame to `Session::route`.
+/// - **Serve APIs that quorate does not know.** Declare the API with `ApiKey::from_code`, decode
+///   `ClientRequest::body` with another crate, and respond with
+///   `ClientConnection::respond_with_frame`.
+/// - **Replicate without a log.** Use the leader's `SharedIsr` directly, and let each follower
+///   report its end offset to `SharedIsr::on_follower_caught_up`. Never substitute the leader's own
+///   log end for the reported offset, because the leader may have appended more records meanwhile.
+///   Such a broker needs no listener.
 #[must_use]
 #[non_exhaustive]
 pub struct BrokerSpec {
