@@ -1,4 +1,9 @@
 //! `quorate backup`: copies the committed metadata log of a running quorum into one file.
+//!
+//! If the output path is a symbolic link, the command replaces the link's target. A backup to a
+//! pipe or to the standard output is not compared with the previous backup. In addition, the
+//! shell's `> FILE` truncates the file before the command runs, so each streamed backup needs a new
+//! file.
 
 use std::path::PathBuf;
 

@@ -15,6 +15,9 @@
 //! | `Running` | `Stalled`, which is reported | `Running` | yes |
 //! | `Stalled` | `Stalled` | `Resumed` | no |
 //! | `Resumed` | `Stalled` | `Resumed` | no |
+//!
+//! A replica below 16 MiB is small. An empty replica takes 1/128 of a slot, so with the default of
+//! two slots, up to 256 empty replicas move to one receiver together.
 
 use std::time::Duration;
 

@@ -9,6 +9,9 @@
 //!
 //! A controller sees the ends of copies only while it is active and the mover is on. It therefore
 //! waits for a measurement from that time.
+//!
+//! A new active controller does not know the size of a partition without a leader. It assumes the
+//! average of the topic's other partitions, or else of all partitions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -16,6 +16,9 @@
 //! 5. **A running broker loses its offline replicas once it has had replicas out of sync for the
 //!    delay.** A replica that only lags stays: it may be filling a new disk, and a move would add
 //!    to an overload.
+//!
+//! The key `quorate.dead` is removed when the broker returns. Brokers are also declared dead while
+//! the balancer is paused, but their replicas are replaced only after the pause.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

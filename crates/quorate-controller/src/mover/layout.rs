@@ -28,6 +28,18 @@
 //! - **The new replica takes the position of the old one,** so leaders balance only on average.
 //! - **They look at a [sample](Sample) of the partitions,** so a plan costs the same in any
 //!   cluster.
+//!
+//! # Limits
+//!
+//! Kafka's brokers cap the minimum ISR at the number of replicas, and count a replica that is still
+//! being copied. On those brokers, a move therefore stops the writes of a partition that has fewer
+//! replicas than `min.insync.replicas`.
+//!
+//! Because of the sample, the controller needs some minutes to notice one wrong partition among a
+//! million. Among more than 32 receivers, it assumes that the placer treats brokers with the same
+//! rack and labels alike, and tries only the least loaded of them. If each broker has labels of its
+//! own, such as a host, and most partitions must share a rack, that search can take an hour or
+//! more.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -27,7 +27,10 @@
 //!   another receiver. The broker has paused the copy, but writes to its other replicas go on, and
 //!   need the space. A copy that replaces no replica stays paused until it has stalled.
 //! - **Only the deaths and the reassignments are replicated.** A new active controller restarts the
-//!   clocks.
+//!   clocks: the timeouts of copies, and the delay of a broker that is not dead yet.
+//!
+//! A library broker syncs a new replica before that replica joins the ISR, even if its log does not
+//! sync its appends. A stock Kafka broker does not do that.
 
 mod copy;
 mod disks;

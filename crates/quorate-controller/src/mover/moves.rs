@@ -19,6 +19,10 @@
 //! 3. **A broker's stalls count against it until it finishes a copy.** Otherwise a partition would
 //!    alternate between two receivers that never catch up. All stalls are forgotten after a timeout
 //!    without any managed move, because they say little about the next repair.
+//!
+//! The status counts the moves of the rebalancing by their reasons. The reasons are kept only in
+//! memory, so the counts omit the moves that an earlier active controller has begun. An own driver
+//! finds the status in `BalancerStatus`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -17,6 +17,9 @@
 //! 5. **A broker that is catching up keeps room for its own replicas.** It may have a new disk, and
 //!    nothing pauses these replicas. After a mere restart it needs almost nothing, so it counts as
 //!    busy at first, and as lacking room only after the repair's delay.
+//!
+//! The rank prefers brokers whose copies have not stalled, then fewer violations, more failure
+//! domains and other racks, then running brokers, and then fewer replicas for the weight.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,5 +1,12 @@
 //! Limits the lines of denials and failures, which any client can cause. The others are counted,
 //! and their number is logged at the end of the interval.
+//!
+//! Each principal and API may log 100 denials and 100 failures in ten seconds. The limit is five
+//! lines for reads, for requests from nodes, and for denials on a broker. A node tracks fifty such
+//! limits at a time, and all further lines share one limit.
+//!
+//! Changes are never limited. If the controller loses its leadership before a commit, only the
+//! permitted changes of a request are logged as `unknown`, and its denied parts remain limited.
 
 use std::fmt;
 

@@ -44,6 +44,9 @@
 //!
 //! The controller warns about a broker that it cannot connect to, and retries every few minutes. If
 //! a crashed broker restarts at once, it can register one heartbeat interval after the fencing.
+//!
+//! A client without permissions cannot fake a crash. However, a principal that may register or
+//! configure a broker can make the controller probe any address.
 
 #[cfg(test)]
 mod tests;

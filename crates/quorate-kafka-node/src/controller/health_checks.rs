@@ -10,6 +10,8 @@
 //!    are committed.
 //! 3. It checks the partitions of the published metadata, [`PARTITIONS_PER_ROUND`] in each round of
 //!    the event loop.
+//!
+//! A controller runs 16 checks at a time, and at most four for one connection.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -16,6 +16,11 @@
 //! activates more workers than all other users run can imitate a network fault. With the default
 //! settings, that causes up to three elections before the workers are fenced. By activating the
 //! workers again and again, the user can cause one election every 30 s.
+//!
+//! A node with these permissions cannot trigger an election, so it receives no metadata while its
+//! epoch is higher than the leader's. The leader logs the denied requests. This happens only if the
+//! node has learned its epoch from a controller that is permanently gone. The remedy is to restart
+//! the node, and to move its `__cluster_metadata-0` away first if it keeps the log in a directory.
 
 use quorate_controller::__private::{
     check_node_identity, check_node_request, cluster_authorization_error, sending_node,

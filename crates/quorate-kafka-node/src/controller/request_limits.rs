@@ -9,6 +9,25 @@
 //! 2. A principal with restricted permissions has a quota for requests that were denied or changed
 //!    nothing. Beyond it, only its small requests are decoded, and those that a permission on the
 //!    cluster allows as a whole.
+//!
+//! The quota is 2 MiB in ten seconds. A request counts as rejected if it is fully or partly denied,
+//! or if it changes and describes nothing. Once the quota is used up, a request above 1 KiB closes
+//! its connection for the rest of the ten seconds, and the controller logs `bad_request`.
+//!
+//! # What clients still share
+//!
+//! A client that has the necessary permissions can affect others in these ways:
+//!
+//! - A Fetch with a maximum wait of zero does not take turns with other readers. Only the memory
+//!   for connections limits its response.
+//! - Admin requests share one queue, and stay there if their connection closes, as on Kafka. The
+//!   metadata changes of one connection take effect in order, so they wait behind its large
+//!   requests. Forwarded requests, the calls of a manager, and changes of voters or log levels do
+//!   not wait.
+//! - The leader tracks at most 10,000 replicas, so a client that invents ids can hide observers
+//!   from DescribeQuorum.
+//! - While 16 MiB of records wait for the disk or for a majority, the leader handles no further
+//!   commands, including heartbeats.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

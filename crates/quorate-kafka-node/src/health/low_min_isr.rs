@@ -2,6 +2,10 @@
 //!
 //! Such a topic loses records with one disk, although its owner pays for three copies. Clusters
 //! that were created with Kafka's defaults have this minimum ISR without anybody's decision.
+//!
+//! With eligible leader replicas (ELR), the cluster's stored minimum overrides all properties
+//! files. Changing the minimum clears the ELRs, so the note asks the operator to wait until all
+//! brokers are up.
 
 use std::sync::Arc;
 

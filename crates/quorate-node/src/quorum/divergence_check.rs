@@ -42,6 +42,11 @@
 //!
 //! A single voter elects itself without contacting anyone, even if it was started from a copy that
 //! predates the growth of the quorum.
+//!
+//! Some operator errors cause no divergence at all. A broker or observer with an empty or outdated
+//! log fetches the log again. A dynamic voter with an empty disk and a new directory id joins as an
+//! observer. If the addresses of two controllers are swapped, the quorum may have no leader until
+//! they are corrected.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -7,6 +7,8 @@
 //!   that half too, so the other half is kept for a start.
 //! - **The whole ballast always counts as used.** So a broker stores entries again only when the
 //!   ballast is back, and no restart lets clients write into its space.
+//!
+//! The file `.ballast` takes 1 % of the disk, but at most 64 MiB.
 
 use std::io;
 use std::path::Path;

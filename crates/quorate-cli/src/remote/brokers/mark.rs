@@ -3,6 +3,10 @@
 //!
 //! The command only watches. The controller moves leaders and shards. It moves replicas too if its
 //! repair is on, and otherwise `quorate rebalance` does.
+//!
+//! If the repair moves the replicas, `drain` fails with the text of the problem `blockedRepair` as
+//! soon as the controller has found a replica that cannot move. During a pause of the balancer, the
+//! command keeps waiting instead.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -20,6 +20,11 @@
 //!
 //! Only the delays and ejections are in memory. A new process begins them again, and takes the rest
 //! from the cluster.
+//!
+//! After an error, the command retries with exponential backoff. On SIGTERM it exits with code 0.
+//! Reassignments keep their throttles after SIGTERM and during a pause. The next run with
+//! `--throttle` removes those throttles, and also the throttle of a broker that was down when an
+//! earlier run finished.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

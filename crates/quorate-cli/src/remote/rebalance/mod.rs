@@ -13,6 +13,24 @@
 //! refusal of a move comes later: Kafka's protocol has no way to try a reassignment.
 //!
 //! [`continuous`] repeats these steps, and [`decision`] says when. It cancels moves that [`stall`].
+//!
+//! # Refusals
+//!
+//! The command refuses to run, and changes nothing, in these cases:
+//!
+//! - A broker with replicas is down, and is not in `--remove-brokers`. To remove a stopped broker,
+//!   the user must be allowed to describe all topics.
+//! - The controller rebalances, and would fill a removed broker again. The command sees this
+//!   setting only if it knows the controllers.
+//! - Only some brokers have a rack.
+//! - A partition would end up on fewer racks. For a topic with placement rules, those rules decide
+//!   instead.
+//! - Another tool has set throttles on individual brokers.
+//! - Less than 1 GB would remain free on a disk, or less than 5 % on a disk below 20 GB.
+//!   Directories of one host that report the same space count as one disk, unless
+//!   `--separate-disks` is given.
+//! - `--by bytes` is given, but a broker reports no sizes.
+//! - The cluster has single-owner topics, and the command does not know the controllers.
 
 mod batch_reader;
 mod cluster;

@@ -6,6 +6,10 @@
 //!    bounded, also while the node does not run.
 //! 3. A denial does not wake the node. Its next round takes the events, at the latest that of the
 //!    next heartbeat.
+//!
+//! A denial is logged in the controller's audit format, under `kafka.authorizer.logger`. That also
+//! happens when a check such as `ClientRequest::authorize` fails in the user's code. As in Kafka,
+//! resources that the broker omits from a list are not logged.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,5 +1,9 @@
 //! DescribeClientQuotas (KIP-546), DescribeUserScramCredentials (KIP-554) and
 //! DescribeDelegationToken (KIP-48), which only brokers answer.
+//!
+//! One DescribeDelegationToken request reads about 300,000 renewers. After that, the response lists
+//! the tokens that have more than about ten renewers without those renewers, and the request's
+//! filter finds such a token only by its owner or its requester.
 
 use std::collections::{BTreeMap, BTreeSet};
 
