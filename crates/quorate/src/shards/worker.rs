@@ -128,6 +128,9 @@ impl WorkerSpec {
     /// an outage of any length, but **they can be stale**: another worker may own the shard.
     /// [`Grant::confirm`](crate::shards::Grant::confirm) serves through an outage without that
     /// risk.
+    ///
+    /// Keep calling `Grant::check` after each read. The check still fails once the worker knows
+    /// that it has lost the shard.
     pub fn without_lease(mut self) -> WorkerSpec {
         self.config.has_lease = false;
         self
@@ -527,6 +530,11 @@ impl<O: ShardOwner> RunningWorker<O> {
     /// it waits for. When half of the timeout has passed, the worker
     /// [tells running requests to end](crate::shards::Grant::closing), and closes the remaining
     /// shards without waiting for their next owners. Dropping the future crashes the worker.
+    ///
+    /// Every shard is flushed in time if its in-flight requests and your `close` together take
+    /// less than half of the timeout. On a worker with more than 256 shards, they must take less
+    /// than a quarter, because the worker limits its concurrent calls until three quarters of the
+    /// timeout have passed.
     ///
     /// # Errors
     /// - If shards are still open at the timeout, or their `close` has failed or timed out. The

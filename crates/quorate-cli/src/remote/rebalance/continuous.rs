@@ -10,10 +10,21 @@
 //!    nothing.
 //! 2. The partitions of dead brokers have a plan of their own, which comes first and waits for no
 //!    other move.
-//! 3. Moves without progress are cancelled.
+//! 3. Moves without progress are cancelled, also those that another tool has started in the
+//!    selected topics. A move that has a new replica in sync gets another receiver instead. The
+//!    progress of a broker without DescribeLogDirs is invisible, so its moves have no time limit.
+//!
+//! If most brokers do not respond, nothing moves. While a broker is ejected, the replicas of a dead
+//! broker in the same rack may move to other racks. A dead broker whose partitions cannot move
+//! keeps counting as down.
 //!
 //! Only the delays and ejections are in memory. A new process begins them again, and takes the rest
 //! from the cluster.
+//!
+//! After an error, the command retries with exponential backoff. On SIGTERM it exits with code 0.
+//! Reassignments keep their throttles after SIGTERM and during a pause. The next run with
+//! `--throttle` removes those throttles, and also the throttle of a broker that was down when an
+//! earlier run finished.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
