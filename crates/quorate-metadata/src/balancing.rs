@@ -100,8 +100,9 @@ const MAX_ADDRESS_BYTES: usize = 1024;
 #[error("{0}")]
 pub struct InvalidBalancingConfig(String);
 
-/// An operator's request to keep work away from a broker or worker. A marked node receives no new
-/// replicas or shards, and is elected only if no other replica can lead.
+/// An operator's request to keep work away from a broker or worker. A demoted node receives new
+/// replicas or shards only if no other node can, and a draining node receives none. Both are
+/// elected only if no other replica can lead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BrokerMark {
     /// A broker gives up its leaderships, and keeps its replicas. A worker gives up its shards.
