@@ -461,6 +461,24 @@ fn missing_cargo_targets_are_reported() {
 }
 
 #[test]
+fn the_manual_explains_each_event_of_the_log() {
+    let page = tree::read(&tree::root().join("docs/operations/monitoring.md"));
+    let files =
+        tree::crates().into_iter().flat_map(|(_, path)| tree::rust_files(&path.join("src")));
+    let source: String = files.map(|file| tree::read(&file)).collect();
+
+    let events = source.split("event = \"").skip(1).filter_map(|rest| rest.split('"').next());
+    let events: BTreeSet<&str> = events.collect();
+    assert!(events.len() > 10, "{events:?}");
+    for event in events {
+        assert!(
+            page.contains(&format!("`{event}`")),
+            "docs/operations/monitoring.md lacks {event}"
+        );
+    }
+}
+
+#[test]
 fn missing_items_are_reported() {
     let sources = [
         Source::parse("crates/quorate-a/lib.rs", "impl Raft {\npub fn append_all() {}\n// Old\n}"),

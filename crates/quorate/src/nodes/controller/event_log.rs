@@ -286,21 +286,4 @@ mod tests {
             "topics a, b, c, d and 2 more"
         );
     }
-
-    #[test]
-    fn all_events_are_documented() {
-        let document = include_str!("../../../../../docs/operations/monitoring.md");
-        let source = concat!(
-            include_str!("event_log.rs"),
-            include_str!("audit_log.rs"),
-            include_str!("../../../../quorate-node/src/events.rs"),
-            include_str!("../../certificates/mod.rs")
-        );
-        let names = source.split("event = \"").skip(1);
-        let names: Vec<&str> = names.filter_map(|rest| rest.split('"').next()).collect();
-        for name in names.iter().filter(|name| name.len() > 1) {
-            assert!(document.contains(&format!("`{name}`")), "{name}");
-        }
-        assert!(names.len() > 10);
-    }
 }
