@@ -74,7 +74,7 @@ impl ClientTls {
     }
 
     /// The configuration of a listener for mutual TLS with the same certificates.
-    pub fn peer_listener(&self) -> io::Result<ServerTls> {
+    pub(crate) fn peer_listener(&self) -> io::Result<ServerTls> {
         match *self {}
     }
 

@@ -60,6 +60,14 @@ impl PeerStream {
         })
     }
 
+    /// Checks that [`accept`](Self::accept) can use these settings.
+    ///
+    /// # Errors
+    /// If there is no key, or a server cannot present its certificate.
+    pub fn validate_tls(tls: &ClientTls) -> io::Result<()> {
+        tls.peer_listener().map(drop)
+    }
+
     fn new(
         (stream, subject): (Box<dyn EncryptedStream>, Option<String>),
         ip: IpAddr,

@@ -23,7 +23,7 @@ impl ClientTls {
     ///
     /// # Errors
     /// If there is no key, or a server cannot present its certificate.
-    pub fn peer_listener(&self) -> io::Result<ServerTls> {
+    pub(crate) fn peer_listener(&self) -> io::Result<ServerTls> {
         let (key, trust, options) = &*self.stores()?;
         ServerTls::new(key, Some(trust), ClientAuth::Required, options).map_err(io::Error::other)
     }

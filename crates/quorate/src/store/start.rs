@@ -9,7 +9,7 @@ use quorate_broker::__private::store::{StoreStorage, is_log_file};
 #[cfg(feature = "http")]
 use quorate_runtime::http::HttpServer;
 use quorate_runtime::tls::ClientTls;
-use quorate_runtime::{DirectoryError, SocketOptions, StartError, bind_listener};
+use quorate_runtime::{DirectoryError, PeerStream, SocketOptions, StartError, bind_listener};
 use quorate_storage::vfs::{OsVfs, Vfs};
 use quorate_storage::{StorageError, file_names};
 use quorate_types::Address;
@@ -193,12 +193,10 @@ fn peer_tls(spec: &BrokerSpec) -> Result<Option<ClientTls>, StartError> {
     let Some(tls) = candidates.into_iter().flatten().find(|tls| tls.has_key()) else {
         return Ok(None);
     };
-    match tls.peer_listener().err() {
-        Some(error) => Err(StartError::invalid_config(format!(
-            "the node cannot accept the other nodes: {error}"
-        ))),
-        None => Ok(Some(tls.clone())),
-    }
+    PeerStream::validate_tls(tls).map_err(|error| {
+        StartError::invalid_config(format!("the node cannot accept the other nodes: {error}"))
+    })?;
+    Ok(Some(tls.clone()))
 }
 
 /// With the files of another storage, the node would pass for one whose replicas are empty.
