@@ -237,7 +237,8 @@ pub fn next_steps_text(config: Option<&Path>, plan: &RecoveryPlan, has_manager: 
               quorate format --config FILE --cluster-id {cluster_id} --no-initial-controllers\n     \
               quorate start FILE\n     \
               quorate quorum add --config FILE --bootstrap-controller HOST:PORT\n\
-         Do not run `quorate recover` for them: each would be a quorum of its own.",
+         Do not run `quorate recover` for them: each would be a quorum of its own.\n\
+         If your program embeds the controllers, start that program instead, with empty directories for the others.",
         escape_invisible(&shell_path(config))
     )
 }

@@ -51,9 +51,10 @@ fn rejection_reason(error: ErrorCode, cluster_id: &str) -> Option<String> {
              the peer is cluster.id in its meta.properties; correct the address, or stop the wrong node"
         )),
         ErrorCode::ClusterAuthorizationFailed => Some(
-            "the principal of this node is not authorized there; for a controller or a broker, add it to super.users, or \
-             allow it ClusterAction on the cluster; allow an observer Read on the topic quorate:observer, a \
-             worker Write on quorate:worker:ID, and a data node Write on quorate:broker:ID"
+            "the principal of this node is not authorized there; allow a data node Write on the topic \
+             quorate:broker:ID, a worker Write on quorate:worker:ID, Routes Read on quorate:router, and an \
+             observer Read on quorate:observer. Only a controller, or a broker with a Kafka listener, needs \
+             ClusterAction on the cluster or a place in super.users"
                 .to_owned(),
         ),
         _ => None,

@@ -430,7 +430,8 @@ pub enum ObserverError {
         "{address} does not return the cluster's id ({error}); {}",
         cluster_id_advice(
             *.error,
-            "allow this client Read on the topic quorate:observer, or for Routes on quorate:router. \
+            "Routes needs Read on the topic quorate:router, and other clients need \
+             Read on the topic quorate:observer, which reveals credentials. \
              With ClusterAction, call ObserverSpec::with_cluster_id, or allow Alter on the cluster"
         )
     )]
@@ -442,9 +443,9 @@ pub enum ObserverError {
     },
     /// The client lacks the permission to read the metadata.
     #[error(
-        "{address} does not let this client read the metadata; allow it Read on the topic \
-         quorate:observer, or for Routes on quorate:router. Kafka's controllers require \
-         ClusterAction on the cluster"
+        "{address} does not let this client read the metadata; Routes needs Read on the topic \
+         quorate:router, and other clients need Read on the topic quorate:observer, which reveals \
+         credentials. Kafka's controllers require ClusterAction on the cluster"
     )]
     Denied {
         /// The controller.
