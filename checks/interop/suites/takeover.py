@@ -24,6 +24,7 @@ from verdicts.pair import Case, Pair, differences
 ALICE = "alice", "SCRAM-SHA-256"  # owns the token
 BOB = "bob", "SCRAM-SHA-512"  # may renew the token
 STRANGER = "a=b,c d", "SCRAM-SHA-256"
+ELR_FEATURE = "eligible.leader.replicas.version"
 WEEK_MS = 7 * 86_400_000
 TOPIC_AUTHORIZATION_FAILED, DELEGATION_TOKEN_OWNER_MISMATCH = 29, 63
 OTHER_CONFIGS = {
@@ -160,12 +161,19 @@ class TakeoverSuite:
         operations = requests.describe_acl, requests.create_acl, requests.delete_acl
         return self.compare(operation(*acl) for operation in operations for acl in values.ACLS)
 
-    @step("both upgrade every feature to its highest level", needs=["start"])
+    @step("both upgrade every feature to its highest level, but ours lowers no minimum ISR", needs=["start"])
     def upgrade_features(self):
         levels = {feature["name"]: feature["maxSupportedVersion"] for feature in self.pair.stock.supported_features()}
         # Other features depend on the metadata.version.
-        names = sorted(levels, key=lambda name: name != "metadata.version")
-        self.compare(requests.upgrade_feature(name, levels[name]) for name in names)
+        self.compare([requests.upgrade_feature("metadata.version", levels["metadata.version"])])
+
+        # Kafka would enable ELR now, and replace the 2 of a broker with the controller's 1.
+        ours = self.pair.ours
+        refusal = ours.call(*requests.upgrade_feature(ELR_FEATURE, levels[ELR_FEATURE]))
+        check("min.insync.replicas" in (refusal["errorMessage"] or "") and not ours.log.read(), refusal)
+        self.compare([requests.alter_configs((BROKER, ""), SET, {"min.insync.replicas": "2"})])
+
+        self.compare(requests.upgrade_feature(name, levels[name]) for name in levels if name != "metadata.version")
         for controller in self.controllers:
             wait_for_value(controller.feature_levels, lambda actual: actual == levels, 10, f"features {levels}")
         return f"features {levels}"
