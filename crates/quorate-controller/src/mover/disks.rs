@@ -151,7 +151,7 @@ impl Disks {
     }
 
     /// The size that a leader of the partition has reported. If the current leader reports none,
-    /// nothing corrects that size any more, so it does not count.
+    /// nothing corrects that size any more, so it counts only for [room](Self::needed_bytes).
     pub(super) fn reported_size(&self, id: PartitionId) -> Option<u64> {
         let size = self.reported.size(id)?;
         let leader = self.image.topics().partition(id)?.leader;
@@ -165,10 +165,11 @@ impl Disks {
         (disk.has_sizes || bytes > 0).then_some(bytes)
     }
 
-    /// The room that a new replica of the partition needs at least.
+    /// The room that a new replica of the partition needs. An outdated size counts here, or a new
+    /// leader that reports none would let the partition onto a disk that has just been too small.
     pub(super) fn needed_bytes(&self, id: PartitionId) -> u64 {
         let taken_back = self.recent.taken_back.get(&id).map(|(bytes, _)| *bytes);
-        self.reported_size(id).max(taken_back).unwrap_or(0)
+        self.reported.size(id).max(taken_back).unwrap_or(0)
     }
 
     /// For each broker, the bytes that its copies have added since its measurement, or will add.

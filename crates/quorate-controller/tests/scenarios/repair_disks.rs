@@ -120,6 +120,23 @@ fn the_size_of_a_partition_is_unknown_again_when_its_leader_is_silent() {
 }
 
 #[test]
+fn the_last_known_size_keeps_a_partition_off_a_disk_when_its_leader_is_silent() {
+    for (percent, expected) in [(70, "4 2 3"), (80, "1 2 3")] {
+        let mut store = store_with("----", 15 * GIB);
+        store.storage(4).copy_rate = GIB;
+        store.fill(4, percent);
+        store.run(4);
+        (1..=3).for_each(|id| store.storage(id).measuring = Measuring::Fails);
+        store.run(65);
+
+        store.drain(1);
+        store.run(60);
+        store.expect(expected);
+        assert_eq!(take_backs(&store), 0);
+    }
+}
+
+#[test]
 fn a_partition_with_one_replica_in_sync_needs_only_one_reserve() {
     let mut store = Store::new("----");
     store.create("t", &[&[1, 2][..]; 12], MIB);
