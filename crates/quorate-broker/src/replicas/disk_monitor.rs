@@ -11,6 +11,7 @@ use super::hang_detector::{HANG_TIME, HangDetector};
 use super::replica_directory::ReplicaDirectories;
 use super::replica_table::ReplicaTable;
 use super::storage_jobs::{Job, Measured};
+use super::write_budget::Written;
 use super::{ReplicaDirectory, ReplicasOutput};
 
 #[derive(Debug, Default)]
@@ -36,7 +37,9 @@ impl DiskMonitor {
         let mut outputs = vec![ReplicasOutput::HeartbeatNeeded];
         if let Some(method) = busy_in.filter(|_| is_hung) {
             // No measurement can renew a budget now, although trims may keep freeing space.
-            directories.iter().for_each(|directory| directory.budget().on_measured(0, None));
+            for directory in directories.iter() {
+                directory.budget().on_measured(Written::default(), None);
+            }
             outputs.push(ReplicasOutput::DiskProblem(format!(
                 "the storage has not returned from {method} for {HANG_TIME:?}, so this broker takes no new \
                  roles, and may be fenced; check its disks, or restart it"

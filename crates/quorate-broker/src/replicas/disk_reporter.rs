@@ -356,7 +356,13 @@ mod tests {
         lists: &ReplicaLists,
         time: Duration,
     ) -> (Option<String>, Option<DiskReport>) {
-        let directory = ReplicaDirectory::new(DIRECTORY, "/".into(), true, Default::default());
+        let directory = ReplicaDirectory::new(
+            DIRECTORY,
+            "/".into(),
+            true,
+            Default::default(),
+            Default::default(),
+        );
         let mut settings = BalancerSettings::default();
         settings.replace_after = Some(time);
 

@@ -36,6 +36,7 @@ impl ReplicaDirectory {
         id: DirectoryId,
         path: PathBuf,
         was_closed_cleanly: bool,
+        budget: WriteBudget,
         notifications: Notifications,
     ) -> Self {
         ReplicaDirectory(Arc::new(Shared {
@@ -44,7 +45,7 @@ impl ReplicaDirectory {
             was_closed_cleanly,
             has_failed: AtomicBool::new(false),
             failures: Mutex::default(),
-            budget: Mutex::default(),
+            budget: Mutex::new(budget),
             notifications,
         }))
     }
@@ -173,10 +174,12 @@ impl ReplicaDirectories {
         was_closed_cleanly: bool,
         notifications: &Notifications,
     ) -> Self {
+        let shared_budget = WriteBudget::default();
         let directories = paths.iter().map(|(id, path)| {
             let path = path.clone();
+            let budget = shared_budget.sibling();
             let notifications = notifications.clone();
-            (*id, (ReplicaDirectory::new(*id, path, was_closed_cleanly, notifications), 0))
+            (*id, (ReplicaDirectory::new(*id, path, was_closed_cleanly, budget, notifications), 0))
         });
         ReplicaDirectories { by_id: directories.collect(), failed_replicas: BTreeSet::new() }
     }

@@ -11,6 +11,12 @@
 //!    only with that tail, and without an ISR a restarted leader serves no reads and cannot trim.
 //! 4. **A failed or hung measurement grants any budget, unless the directory is out of space.** The
 //!    broker must keep running without measurements, but a full disk may be why they fail.
+//! 5. **All directories together may take only what rule 3 allows one.** They may lie on one disk,
+//!    and then measure the same free space. A limit as low as that of rule 1 would let a busy
+//!    directory starve a nearly full one on another disk.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_types::DiskSpace;
 
@@ -25,16 +31,23 @@ pub(super) enum Append {
 /// The budget of one directory. The default has no limit.
 #[derive(Debug, Default)]
 pub(super) struct WriteBudget {
-    /// The bytes of all admitted appends.
-    written: u64,
+    written_here: u64,
+    written_by_broker: Arc<AtomicU64>,
     last: Option<Grant>,
+}
+
+/// The bytes of all admitted appends, in one directory and in all directories of its broker.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Written {
+    here: u64,
+    by_broker: u64,
 }
 
 #[derive(Debug)]
 struct Grant {
     space: DiskSpace,
-    /// The value of `written` when the measurement began.
-    start: u64,
+    /// What was written when the measurement began.
+    start: Written,
     has_requested_next: bool,
 }
 
@@ -50,13 +63,19 @@ impl Grant {
 }
 
 impl WriteBudget {
+    /// The budget of another directory of the same broker.
+    pub(super) fn sibling(&self) -> WriteBudget {
+        WriteBudget { written_by_broker: self.written_by_broker.clone(), ..WriteBudget::default() }
+    }
+
     /// Pass this value to [`on_measured`](Self::on_measured) after the measurement that begins now.
-    pub(super) fn written(&self) -> u64 {
-        self.written
+    pub(super) fn written(&self) -> Written {
+        let by_broker = self.written_by_broker.load(Ordering::Relaxed);
+        Written { here: self.written_here, by_broker }
     }
 
     /// `space` is `None` if the measurement has failed.
-    pub(super) fn on_measured(&mut self, start: u64, space: Option<DiskSpace>) {
+    pub(super) fn on_measured(&mut self, start: Written, space: Option<DiskSpace>) {
         if space.is_some() || !self.is_out_of_space() {
             self.last = space.map(|space| Grant { space, start, has_requested_next: false });
         }
@@ -68,13 +87,21 @@ impl WriteBudget {
 
     /// Returns whether the append may be made, and then counts its bytes.
     pub(super) fn admit(&mut self, append: Append, bytes: u64) -> bool {
-        let has_budget = |grant: &Grant| {
-            let used = self.written - grant.start;
-            used < grant.budget(append) && used + bytes <= grant.space.available_bytes
+        let count = |by_broker: u64| {
+            let has_budget = |grant: &Grant| {
+                let used_by_broker = by_broker - grant.start.by_broker;
+                self.written_here - grant.start.here < grant.budget(append)
+                    && used_by_broker < grant.budget(Append::Tail)
+                    && used_by_broker + bytes <= grant.space.available_bytes
+            };
+            self.last.as_ref().is_none_or(has_budget).then_some(by_broker + bytes)
         };
-        let is_admitted = self.last.as_ref().is_none_or(has_budget);
+        let is_admitted = self
+            .written_by_broker
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, count)
+            .is_ok();
         if is_admitted {
-            self.written += bytes;
+            self.written_here += bytes;
         }
         is_admitted
     }
@@ -84,7 +111,7 @@ impl WriteBudget {
         let Some(grant) = &mut self.last else {
             return false;
         };
-        self.written - grant.start > grant.budget(Append::Entries) / 4
+        self.written_here - grant.start.here > grant.budget(Append::Entries) / 4
             && !std::mem::replace(&mut grant.has_requested_next, true)
     }
 }
@@ -96,7 +123,10 @@ mod tests {
     /// A directory whose minimum is 2,000 bytes.
     fn with_available(available_bytes: u64) -> WriteBudget {
         let mut budget = WriteBudget::default();
-        budget.on_measured(0, Some(DiskSpace { available_bytes, total_bytes: 100_000 }));
+        budget.on_measured(
+            budget.written(),
+            Some(DiskSpace { available_bytes, total_bytes: 100_000 }),
+        );
         budget
     }
 
@@ -125,9 +155,22 @@ mod tests {
     fn a_failed_measurement_lifts_the_limit_unless_the_directory_is_out_of_space() {
         for (available, expected) in [(2000, 1000), (1999, 0)] {
             let mut budget = with_available(available);
-            budget.on_measured(0, None);
+            budget.on_measured(budget.written(), None);
             assert_eq!(admitted(&mut budget, Append::Entries), expected);
         }
+    }
+
+    #[test]
+    fn directories_together_leave_a_quarter_of_the_minimum() {
+        let mut first = with_available(3000);
+        let mut second = first.sibling();
+        let mut third = first.sibling();
+        for budget in [&mut second, &mut third] {
+            budget.on_measured(budget.written(), first.last.as_ref().map(|grant| grant.space));
+        }
+        let counts =
+            [&mut first, &mut second, &mut third].map(|budget| admitted(budget, Append::Entries));
+        assert_eq!(counts, [11, 11, 4]);
     }
 
     #[test]

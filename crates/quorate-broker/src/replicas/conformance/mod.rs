@@ -54,6 +54,7 @@ pub fn directory(path: impl Into<PathBuf>, was_closed_cleanly: bool) -> ReplicaD
         path,
         was_closed_cleanly,
         Default::default(),
+        Default::default(),
     )
 }
 

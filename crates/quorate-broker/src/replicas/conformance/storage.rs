@@ -119,6 +119,7 @@ impl Model {
                 DirectoryId(rng.uuid()),
                 path.clone(),
                 true,
+                Default::default(),
                 Notifications::default(),
             )
         };

@@ -5,12 +5,13 @@ use quorate_types::{DiskSpace, ErrorCode};
 
 use super::replication::{EPOCH, fetch, following, leading, log, pair, replica};
 use super::*;
+use crate::replicas::write_budget::{Append, Written};
 use crate::testing::partition_id;
 
 const OUT_OF_SPACE: DiskSpace = DiskSpace { available_bytes: 19_000, total_bytes: 1_000_000 };
 
 fn fill(replica: &PartitionReplica<impl ReplicaLog>) {
-    replica.directory().budget().on_measured(0, Some(OUT_OF_SPACE));
+    replica.directory().budget().on_measured(Written::default(), Some(OUT_OF_SPACE));
 }
 
 #[test]
@@ -57,4 +58,27 @@ fn the_first_role_of_a_restarted_broker_already_refuses_appends() {
     }
     let refusal = test.isr_of(partition_id(1, 0)).check_append(false);
     assert_eq!(refusal, Err(ErrorCode::KafkaStorageError));
+}
+
+#[test]
+fn two_directories_on_one_disk_do_not_both_take_its_free_space() {
+    let test = TestReplicas::with_directories(&[1, 2]);
+    let directories = Vec::from_iter(test.replicas.directories());
+    let space = DiskSpace { available_bytes: 100_000, total_bytes: 1_000_000 };
+    let entry = LogEntry { data: vec![0; 60_000].into(), ..log(&[0]).remove(0) };
+    let admit = |directory: &&ReplicaDirectory| {
+        directory.admit(Append::Entries, std::slice::from_ref(&entry))
+    };
+    let measure = |directory: &ReplicaDirectory| {
+        let mut budget = directory.budget();
+        let start = budget.written();
+        budget.on_measured(start, Some(space));
+    };
+
+    directories.iter().copied().for_each(measure);
+    assert_eq!(Vec::from_iter(directories.iter().map(admit)), [true, false]);
+
+    // The second directory has its own disk after all.
+    measure(directories[1]);
+    assert!(admit(&directories[1]));
 }

@@ -80,7 +80,13 @@ pub(super) fn assign_copy(
 }
 
 pub(super) fn replica<L: ReplicaLog>(log: L, role: ReplicaRole) -> PartitionReplica<L> {
-    let directory = ReplicaDirectory::new(DirectoryId::LOST, "/".into(), true, Default::default());
+    let directory = ReplicaDirectory::new(
+        DirectoryId::LOST,
+        "/".into(),
+        true,
+        Default::default(),
+        Default::default(),
+    );
     let mut replica = PartitionReplica::new(ID, &directory, log);
     assign(&mut replica, EPOCH, role);
     replica
