@@ -213,11 +213,10 @@ class PowerFailuresSuite:
         return self.run_quorate("health --certificate-days 0")
 
     def offline_count(self):
-        """Also counts a controller that has not checked the partitions yet."""
+        """Also counts a controller that has not checked the partitions, or only an early state of them."""
         out = self.health()[1]
-        return (
-            out.count(" offline") + out.count("no leader") + (re.search(r"Leader: .* partitions: [1-9]", out) is None)
-        )
+        is_unchecked = re.search(r"Leader: .* partitions: [1-9]", out) is None
+        return is_unchecked + sum(map(out.count, (" offline", "no leader", "has not loaded")))
 
     def wait_for_health(self, text):
         wait_until(lambda: text in self.health()[1], WAIT_SECONDS, f"{text!r} in the output of health")
