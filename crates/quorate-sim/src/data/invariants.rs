@@ -267,7 +267,7 @@ impl DataInvariants {
         // A broker keeps a removed replica open until it learns of the removal.
         let history = self.partitions.entry(id).or_default();
         if !history.removed.contains(&log.broker) || history.state.has_replica(log.broker) {
-            history.losses.logs.insert(log.broker, writes.collect());
+            history.losses.remember_log(log.broker, writes.collect());
         }
     }
 
@@ -543,7 +543,7 @@ impl PartitionHistory {
             epoch: partition.leader_epoch,
             is_forced: self.is_election_forced || settings.allows_unclean_election,
             skipped,
-            trusts_crashed_leader,
+            crashed_leader: trusts_crashed_leader.then_some(leader),
         });
         Ok(())
     }

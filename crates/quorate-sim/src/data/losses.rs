@@ -86,8 +86,8 @@ pub(super) struct UnsafeElection {
     pub(super) is_forced: bool,
     /// The unavailable replicas, if the election was allowed to go ahead without them.
     pub(super) skipped: BTreeSet<NodeId>,
-    /// Whether the last leader stayed in the ISR after a crash, because ELR is off.
-    pub(super) trusts_crashed_leader: bool,
+    /// The last leader, if it stayed in the ISR after a crash because ELR is off.
+    pub(super) crashed_leader: Option<NodeId>,
 }
 
 /// The losses of one partition.
@@ -96,6 +96,8 @@ pub(super) struct Losses {
     pub(super) counts: LostWrites,
     /// The log of each replica when it was last open. A power failure may have shortened it since.
     pub(super) logs: BTreeMap<NodeId, Vec<LoggedWrite>>,
+    /// The writes that a replica has had, and has then lost or truncated.
+    dropped: Vec<(NodeId, Offset, ClientWrite)>,
     /// The elections after which no leader has served yet.
     pub(super) pending: Vec<UnsafeElection>,
     /// The earlier elections, each with the log from which the partition has continued.
@@ -104,6 +106,13 @@ pub(super) struct Losses {
 }
 
 impl Losses {
+    pub(super) fn remember_log(&mut self, broker: NodeId, log: Vec<LoggedWrite>) {
+        let earlier = self.logs.get(&broker).into_iter().flatten();
+        let dropped = earlier.filter(|write| write.find_in(&log).is_none());
+        self.dropped.extend(dropped.map(|write| (broker, write.offset, write.write)));
+        self.logs.insert(broker, log);
+    }
+
     /// `leader` begins to serve in `epoch`. Removes the writes that it lacks from `committed`.
     ///
     /// # Errors
@@ -135,7 +144,7 @@ impl Losses {
 
     /// Whether a write that `leader` has just acknowledged or served is lost already. Until a
     /// deposed leader learns of an election, it serves its old log. If it is alone in its ISR, it
-    /// even commits new writes.
+    /// even commits new writes. It may also commit what its successor had fetched before a crash.
     pub(super) fn is_lost_at_commit(&mut self, leader: NodeId, write: LoggedWrite) -> bool {
         let mut erased_by = self
             .completed
@@ -145,12 +154,16 @@ impl Losses {
             return true;
         }
 
-        let is_lost = erased_by.any(|(election, _)| election.skipped.contains(&leader));
-        if is_lost {
-            self.lost.push((write.offset, write.write));
+        let has_dropped = |broker| self.dropped.contains(&(broker, write.offset, write.write));
+        if erased_by.clone().any(|(election, _)| election.skipped.contains(&leader)) {
             self.counts.forced += 1;
+        } else if erased_by.any(|(election, _)| election.crashed_leader.is_some_and(has_dropped)) {
+            self.counts.without_elr += 1;
+        } else {
+            return false;
         }
-        is_lost
+        self.lost.push((write.offset, write.write));
+        true
     }
 
     /// Whether a later leader has begun to serve without the entry that `epoch` has appended.
@@ -212,7 +225,7 @@ impl Losses {
             self.counts.on_no_disk += 1;
         } else if elections.iter().any(is_forced) {
             self.counts.forced += 1;
-        } else if elections.iter().any(|election| election.trusts_crashed_leader) {
+        } else if elections.iter().any(|election| election.crashed_leader.is_some()) {
             self.counts.without_elr += 1;
         } else {
             let holders: Vec<_> = copies.keys().collect();
@@ -253,6 +266,26 @@ mod tests {
 
         assert!(elect_beside(vec![entry(1), second]).is_err());
         assert_eq!(elect_beside(vec![entry(2), second]), Ok(()));
+    }
+
+    #[test]
+    fn a_late_commit_is_lost_without_elr_only_if_the_crashed_leader_once_had_it() {
+        let winner = NodeId(1);
+        for (before_crash, crashed_leader, expected) in [
+            (vec![entry(1)], Some(winner), 1),
+            (vec![], Some(winner), 0),
+            (vec![entry(1)], None, 0),
+        ] {
+            let mut losses = Losses::default();
+            losses.remember_log(winner, before_crash);
+            losses.remember_log(winner, Vec::new());
+            let epoch = LeaderEpoch(5);
+            losses.pending.push(UnsafeElection { epoch, crashed_leader, ..Default::default() });
+            losses.on_leader_started(winner, epoch, &mut BTreeMap::new()).unwrap();
+
+            assert_eq!(losses.is_lost_at_commit(NodeId(2), entry(1)), expected == 1);
+            assert_eq!(losses.counts, LostWrites { without_elr: expected, ..Default::default() });
+        }
     }
 
     #[test]
