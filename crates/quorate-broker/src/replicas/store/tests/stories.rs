@@ -67,14 +67,15 @@ fn a_sync_does_not_count_for_what_was_appended_after_it_began() {
     cluster.write(A, id(1, 1), "x");
     let early = cluster.node(B).jobs.pop_front().unwrap().run();
 
+    // The retry waits for the empty entry that the new leader appends after that sync.
     cluster.elect(&[B]);
-    let write = cluster.write(B, id(1, 2), "y");
+    let writes = [cluster.write(B, id(1, 1), "x"), cluster.write(B, id(2, 1), "y")];
     cluster.node(B).core.on_job_done(early);
     cluster.advance(100);
-    assert!(cluster.is_waiting(write));
+    assert!(writes.iter().all(|write| cluster.is_waiting(*write)));
 
     cluster.heal();
-    cluster.token(write);
+    assert_eq!(writes.map(|write| cluster.token(write).offset.0), [0, 2]);
 }
 
 #[test]
@@ -224,6 +225,19 @@ fn a_retry_of_an_uncommitted_write_waits_for_that_entry() {
     cluster.heal();
     assert_eq!(writes.map(|write| cluster.token(write).offset.0), [0, 0, 1, 1]);
     assert_eq!(cluster.end(A), 2);
+}
+
+#[test]
+fn a_retry_that_opens_an_epoch_finds_its_uncommitted_entry() {
+    let mut cluster = Cluster::new(&[A, B]);
+    cluster.blocked.insert((B, A));
+    cluster.write(A, id(1, 1), "x");
+
+    // The retry arrives before the new leader has appended its empty entry.
+    cluster.epoch += 1;
+    cluster.assign(B, &[B]);
+    let retry = cluster.commit(B, id(1, 1), "x");
+    assert_eq!((retry.offset, cluster.latest(B)), (Offset(0), vec!["x".into()]));
 }
 
 /// C has a later epoch than x, and would win a comparison of the logs after B has lost its disk.
