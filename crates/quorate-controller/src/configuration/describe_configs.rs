@@ -2,7 +2,7 @@
 //!
 //! Topics and groups are described from their definitions. A node describes only itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_config::{ConfigKey, ConfigType, Scope, config_keys};
 use quorate_metadata::authorizer::ClientAuthorizer;
@@ -32,7 +32,8 @@ const MAX_DESCRIBED_CONFIGS: usize = 100_000;
 /// replicas can have 64 KB, and a request can name that topic again and again.
 const MAX_DESCRIBED_BYTES: usize = 4 << 20;
 
-/// A broker has no such thread, so only its memory limits the response: to about 40,000 topics.
+/// A broker has no such thread, and describes about 40,000 topics. That takes hundreds of megabytes,
+/// so a repeated topic, or a group that anybody can invent, counts as on a controller.
 const BROKER_LIMIT_FACTOR: usize = 15;
 
 /// A resource that is denied or unknown has cost a search of the ACLs, and counts like this many
@@ -41,7 +42,9 @@ const KEYS_PER_FAILED_RESOURCE: usize = 5;
 
 /// The work for a response so far.
 #[derive(Default)]
-struct DescribedWork {
+struct DescribedWork<'a> {
+    is_broker: bool,
+    topics: BTreeSet<&'a str>,
     /// The keys of the described resources, including those that the request filters out.
     key_count: usize,
     stored_bytes: usize,
@@ -49,17 +52,28 @@ struct DescribedWork {
     group_defaults: DefaultEntries,
 }
 
-impl DescribedWork {
-    fn check_limits(&self, is_broker: bool) -> Result<(), ApiError> {
-        let factor = if is_broker { BROKER_LIMIT_FACTOR } else { 1 };
+impl<'a> DescribedWork<'a> {
+    fn limit_factor(&self) -> usize {
+        if self.is_broker { BROKER_LIMIT_FACTOR } else { 1 }
+    }
+
+    fn add(&mut self, kind: ConfigKind, name: &'a str, key_count: usize, stored_bytes: usize) {
+        let is_new_topic = kind == ConfigKind::TOPIC && self.topics.insert(name);
+        let weight = if is_new_topic { 1 } else { self.limit_factor() };
+        self.key_count += weight * key_count;
+        self.stored_bytes += weight * stored_bytes;
+    }
+
+    fn check_limits(&self) -> Result<(), ApiError> {
+        let factor = self.limit_factor();
         let max_configs = MAX_DESCRIBED_CONFIGS * factor;
         let max_bytes = MAX_DESCRIBED_BYTES * factor;
         if self.key_count < max_configs && self.stored_bytes < max_bytes {
             return Ok(());
         }
         let message = format!(
-            "The request names too many resources to be described at a time. A response covers \
-             {max_configs} configurations and {max_bytes} bytes of values."
+            "The request names too many resources to be described at a time. A response covers at \
+             most {max_configs} configurations and {max_bytes} bytes of values."
         );
         Err(ApiError::new(ErrorCode::PolicyViolation, message))
     }
@@ -96,13 +110,13 @@ pub fn describe_configs(
     context: &DescribeConfigsContext<'_>,
     request: &DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
-    let mut work = DescribedWork::default();
+    let mut work = DescribedWork { is_broker: context.is_broker, ..DescribedWork::default() };
     let results = request.resources.iter().map(|resource| {
         let operation = AclOperation::DESCRIBE_CONFIGS;
         let name = &resource.resource_name;
         let kind = ConfigKind(resource.resource_type);
         let described = work
-            .check_limits(context.is_broker)
+            .check_limits()
             .and_then(|()| check_config_permission(&context.authorizer, operation, kind, name))
             .and_then(|()| describe_resource(context, resource, &mut work));
 
@@ -152,10 +166,10 @@ pub(super) fn check_config_permission(
     if is_allowed { Ok(()) } else { Err(authorization_error(code)) }
 }
 
-fn describe_resource(
+fn describe_resource<'a>(
     context: &DescribeConfigsContext<'_>,
-    resource: &DescribeConfigsResource,
-    work: &mut DescribedWork,
+    resource: &'a DescribeConfigsResource,
+    work: &mut DescribedWork<'a>,
 ) -> Result<Vec<DescribeConfigsResourceResult>, ApiError> {
     let is_wanted = |name: &str| match &resource.configuration_keys {
         Some(keys) if !keys.is_empty() => keys.iter().any(|key| key == name),
@@ -181,7 +195,7 @@ fn describe_resource(
         }
     };
 
-    work.key_count += match kind {
+    let key_count = match kind {
         ConfigKind::TOPIC => {
             config_keys(Scope::Topic).iter().filter(|key| !key.is_internal).count()
         }
@@ -189,8 +203,8 @@ fn describe_resource(
         _ => configs.len(),
     };
     let stored = context.image.configs().entries(&ConfigResource::new(kind, name));
-    work.stored_bytes +=
-        stored.filter(|(key, _)| is_wanted(key)).map(|(_, value)| value.len()).sum::<usize>();
+    let stored_bytes = stored.filter(|(key, _)| is_wanted(key)).map(|(_, value)| value.len()).sum();
+    work.add(kind, name, key_count, stored_bytes);
 
     configs.retain(|config| is_wanted(&config.name));
     Ok(configs)

@@ -317,8 +317,8 @@ fn more_changes_than_fit_into_a_batch_still_fail_as_a_whole() {
 
 #[test]
 fn a_description_counts_only_the_stored_bytes_that_it_returns() {
-    let (cluster, names) = cluster_with_throttles(1);
-    let described_count = |key: &str, is_broker| {
+    let (cluster, names) = cluster_with_throttles(200);
+    let described_count = |key: &str, is_broker, topic_count: usize| {
         let context = DescribeConfigsContext {
             image: cluster.image(),
             node_id: NodeId(1),
@@ -329,21 +329,25 @@ fn a_description_counts_only_the_stored_bytes_that_it_returns() {
             loggers: None,
             authorizer: ClientAuthorizer::allow_all(),
         };
-        let resource = DescribeConfigsResource {
+        let resources = (0..200).map(|index: usize| DescribeConfigsResource {
             resource_type: TOPIC,
-            resource_name: names[0].clone(),
+            resource_name: names[index % topic_count].clone(),
             configuration_keys: Some(vec![key.to_owned()]),
             ..Default::default()
-        };
+        });
         let request =
-            DescribeConfigsRequest { resources: vec![resource; 200], ..Default::default() };
+            DescribeConfigsRequest { resources: resources.collect(), ..Default::default() };
         let results = describe_configs(&context, &request).results;
         results.iter().filter(|result| result.error_code == NoError).count()
     };
 
-    assert_eq!(described_count("retention.ms", false), 200);
-    assert_eq!(described_count(THROTTLE, false), (4_usize << 20).div_ceil(long_throttle().len()));
-    assert_eq!(described_count(THROTTLE, true), 200, "a broker has no thread of Raft to protect");
+    let limit = (4_usize << 20).div_ceil(long_throttle().len());
+    assert_eq!(described_count("retention.ms", false, 1), 200);
+    assert_eq!([1, 200].map(|topics| described_count(THROTTLE, false, topics)), [limit; 2]);
+
+    // A broker has no thread of Raft to protect, but one topic must not fill its memory.
+    assert_eq!(described_count(THROTTLE, true, 200), 200);
+    assert!((limit..=limit + 1).contains(&described_count(THROTTLE, true, 1)));
 }
 
 #[test]
