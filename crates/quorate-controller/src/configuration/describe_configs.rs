@@ -32,9 +32,11 @@ const MAX_DESCRIBED_CONFIGS: usize = 100_000;
 /// replicas can have 64 KB, and a request can name that topic again and again.
 const MAX_DESCRIBED_BYTES: usize = 4 << 20;
 
-/// A broker has no such thread, and describes about 40,000 topics. That takes hundreds of megabytes,
-/// so a repeated topic, or a group that anybody can invent, counts as on a controller.
-const BROKER_LIMIT_FACTOR: usize = 15;
+/// A broker has no such thread, and describes about 40,000 topics with 16 MiB of values. That takes
+/// hundreds of megabytes, so a repeated topic, or a group that anybody can invent, counts as on a
+/// controller.
+const BROKER_KEYS_FACTOR: usize = 15;
+const BROKER_BYTES_FACTOR: usize = 4;
 
 /// A resource that is denied or unknown has cost a search of the ACLs, and counts like this many
 /// configurations.
@@ -53,21 +55,22 @@ struct DescribedWork<'a> {
 }
 
 impl<'a> DescribedWork<'a> {
-    fn limit_factor(&self) -> usize {
-        if self.is_broker { BROKER_LIMIT_FACTOR } else { 1 }
+    /// The factors of the limits on the keys and on the bytes.
+    fn factors(&self) -> (usize, usize) {
+        if self.is_broker { (BROKER_KEYS_FACTOR, BROKER_BYTES_FACTOR) } else { (1, 1) }
     }
 
     fn add(&mut self, kind: ConfigKind, name: &'a str, key_count: usize, stored_bytes: usize) {
         let is_new_topic = kind == ConfigKind::TOPIC && self.topics.insert(name);
-        let weight = if is_new_topic { 1 } else { self.limit_factor() };
-        self.key_count += weight * key_count;
-        self.stored_bytes += weight * stored_bytes;
+        let (key_weight, byte_weight) = if is_new_topic { (1, 1) } else { self.factors() };
+        self.key_count += key_weight * key_count;
+        self.stored_bytes += byte_weight * stored_bytes;
     }
 
     fn check_limits(&self) -> Result<(), ApiError> {
-        let factor = self.limit_factor();
-        let max_configs = MAX_DESCRIBED_CONFIGS * factor;
-        let max_bytes = MAX_DESCRIBED_BYTES * factor;
+        let (keys_factor, bytes_factor) = self.factors();
+        let max_configs = MAX_DESCRIBED_CONFIGS * keys_factor;
+        let max_bytes = MAX_DESCRIBED_BYTES * bytes_factor;
         if self.key_count < max_configs && self.stored_bytes < max_bytes {
             return Ok(());
         }
