@@ -162,8 +162,9 @@ impl Site {
     fn command(&self, principal: &str, arguments: &str) -> Command {
         // Cargo's variable for this path has a hyphen, so a shell script around the compiler drops
         // it.
-        let program = env::current_exe().unwrap().with_file_name("../tenant-service");
-        let mut command = Command::new(program);
+        let test = env::current_exe().unwrap();
+        let mut places = test.ancestors().map(|directory| directory.join("tenant-service"));
+        let mut command = Command::new(places.find(|place| place.is_file()).unwrap());
         command.args(arguments.split(' ')).current_dir(&self.directory);
         command.env("CONTROLLERS", &self.controller).env("STORAGE", &self.storage);
         command.env("CLUSTER_ID", "Hn4xW0bUSdeY7pKf3sGv9A");

@@ -31,14 +31,9 @@ pub type TopicIds = BTreeMap<String, Uuid>;
 /// The path of a built example.
 pub fn program(name: &str) -> PathBuf {
     let test = std::env::current_exe().expect("the path of the test");
-    let profile = test.parent().and_then(Path::parent);
-    let program = profile.expect("a test in <profile>/deps").join("examples").join(name);
-    assert!(
-        program.exists(),
-        "{} does not exist; build it with cargo build --example {name}",
-        program.display()
-    );
-    program
+    let mut places = test.ancestors().map(|directory| directory.join("examples").join(name));
+    let program = places.find(|place| place.is_file());
+    program.unwrap_or_else(|| panic!("build the example with cargo build --example {name}"))
 }
 
 /// Reserves the ports of the example cluster, and returns the first.
