@@ -3,7 +3,7 @@
 #
 #   docker build --file deploy/Dockerfile --tag quorate .
 
-FROM docker.io/library/rust:1.89-slim-bookworm AS build
+FROM docker.io/library/rust:1.100-slim-bookworm AS build
 WORKDIR /source
 COPY . .
 ENV CARGO_PROFILE_DIST_STRIP=debuginfo

@@ -3,7 +3,7 @@
 #
 #   docker build --file examples/tenant_service/Dockerfile --tag tenant-service .
 
-FROM docker.io/library/rust:1.95-slim-bookworm AS build
+FROM docker.io/library/rust:1.100-slim-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --locked --release --manifest-path examples/tenant_service/Cargo.toml --target-dir target

@@ -63,14 +63,12 @@ fn mix_hash(hash: u64, word: u64) -> u64 {
 /// The hash of some bytes, continued from `seed`.
 pub(crate) fn hash_bytes(seed: u64, bytes: &[u8]) -> u64 {
     let mut hash = mix_hash(seed, bytes.len() as u64);
-    let mut chunks = bytes.chunks_exact(8);
-    for chunk in &mut chunks {
-        let mut word = [0; 8];
-        word.copy_from_slice(chunk);
-        hash = mix_hash(hash, u64::from_le_bytes(word));
+    let (words, rest) = bytes.as_chunks();
+    for word in words {
+        hash = mix_hash(hash, u64::from_le_bytes(*word));
     }
     let mut last = [0; 8];
-    last[..chunks.remainder().len()].copy_from_slice(chunks.remainder());
+    last[..rest.len()].copy_from_slice(rest);
     mix_hash(hash, u64::from_le_bytes(last))
 }
 

@@ -1,14 +1,14 @@
 //! Raft's durable state in redb. A transaction collects the changes, and `sync` commits it.
 
 use std::fs::File;
-use std::io::Read;
+use std::ops::Bound::Unbounded;
 use std::path::{self, Path};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use quorate_raft::{RaftBatch, RaftStorage};
 use quorate_types::Offset;
-use redb::backends::InMemoryBackend;
+use redb::backends::{FileBackend, InMemoryBackend};
 use redb::{Database, ReadableTable, StorageBackend, TableDefinition, WriteTransaction};
 
 use crate::encoding::{decode, encode};
@@ -42,10 +42,15 @@ impl RedbStorage {
     /// it after a crash, and a surviving disk may be read-only.
     pub fn open_copy(file: &Path) -> Result<RedbStorage> {
         let open = || -> Result<RedbStorage> {
-            let mut source = File::open(file)?;
+            // redb 5 locks a range of bytes, and redb 4 the file. Neither sees the other's lock.
+            let source = File::open(file)?;
             source.try_lock_shared().context("its node is still running")?;
-            let mut bytes = Vec::new();
-            source.read_to_end(&mut bytes)?;
+            let source = FileBackend::new(source);
+            let is_unused = source.try_lock_shared_range(Unbounded, Unbounded)?;
+            ensure!(is_unused, "its node is still running");
+
+            let mut bytes = vec![0; source.len()?.try_into()?];
+            source.read(0, &mut bytes)?;
 
             let copy = InMemoryBackend::new();
             copy.set_len(bytes.len() as u64)?;

@@ -46,8 +46,8 @@ impl Page {
         // A span can continue on the next line, but not in the next paragraph.
         for paragraph in prose.split("\n\n") {
             let parts: Vec<&str> = paragraph.split('`').collect();
-            for pair in parts.chunks_exact(2) {
-                page.spans.push(Span { code: pair[1].to_owned(), text_before: pair[0].to_owned() });
+            for &[text, code] in parts.as_chunks().0 {
+                page.spans.push(Span { code: code.to_owned(), text_before: text.to_owned() });
             }
             for text in parts.iter().step_by(2) {
                 let targets = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());

@@ -96,10 +96,8 @@ impl WriteBudget {
             };
             self.last.as_ref().is_none_or(has_budget).then_some(by_broker + bytes)
         };
-        let is_admitted = self
-            .written_by_broker
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, count)
-            .is_ok();
+        let is_admitted =
+            self.written_by_broker.try_update(Ordering::Relaxed, Ordering::Relaxed, count).is_ok();
         if is_admitted {
             self.written_here += bytes;
         }

@@ -268,7 +268,7 @@ mod tests {
             let count = 1 + rng.index(4);
             let mut random_filter = || AclFilter {
                 resource_type: ResourceType(pick(rng, &[1, 2, 2, 7])),
-                resource_name: Some(pick(rng, &NAMES)).filter(|_| !rng.one_in(5)),
+                resource_name: (!rng.one_in(5)).then(|| pick(rng, &NAMES)),
                 pattern_type: PatternType(pick(rng, &[1, 2, 3, 4])),
                 principal: pick(rng, &[None, None, Some("U:1")]),
                 client_host: pick(rng, &[None, None, Some("*")]),

@@ -83,8 +83,8 @@ impl<'a> PartitionChangeBuilder<'a> {
         PartitionChangeBuilder {
             id,
             partition,
-            target_isr: NodeList::from_slice(&partition.isr),
-            target_elr: NodeList::from_slice(&partition.elr),
+            target_isr: NodeList::from(&partition.isr[..]),
+            target_elr: NodeList::from(&partition.elr[..]),
             target_replicas: Cow::Borrowed(&partition.replicas),
             target_removing: Cow::Borrowed(&partition.removing),
             target_adding: Cow::Borrowed(&partition.adding),
@@ -283,7 +283,7 @@ impl<'a> PartitionChangeBuilder<'a> {
         // The logs of the other replicas may differ from the log of a leader from outside the ISR,
         // so they must catch up with that leader first.
         if elected.unclean {
-            self.target_isr = NodeList::from_slice(&[leader]);
+            self.target_isr = NodeList::from([leader]);
             self.target_elr.clear();
 
             // This state raises the alarms, so it is omitted if nothing can have been lost.
@@ -293,7 +293,7 @@ impl<'a> PartitionChangeBuilder<'a> {
                 record.leader_recovery_state = LeaderRecovery::Recovering.to_wire();
             }
         } else if self.target_elr.contains(&leader) {
-            self.target_isr = NodeList::from_slice(&[leader]);
+            self.target_isr = NodeList::from([leader]);
             self.target_elr.retain(|node| *node != leader);
 
             // This leader commits records alone, and the other members would not receive them.

@@ -156,7 +156,7 @@ fn invalid_proposals_are_rejected_with_the_first_error() {
         (ErrorCode::NotController, |p| p.partition_epoch += 1),
         (ErrorCode::FencedLeaderEpoch, |p| p.leader_epoch -= 1),
         (ErrorCode::InvalidUpdateVersion, |p| p.partition_epoch -= 1),
-        (ErrorCode::InvalidRequest, |p| p.new_isr_with_epochs.truncate(0)),
+        (ErrorCode::InvalidRequest, |p| p.new_isr_with_epochs.clear()),
         (ErrorCode::InvalidRequest, |p| p.new_isr_with_epochs[0].broker_id = 2),
         (ErrorCode::InvalidRequest, |p| p.new_isr_with_epochs[1].broker_id = 4),
         (ErrorCode::InvalidRequest, |p| drop(p.new_isr_with_epochs.remove(0))),
@@ -267,7 +267,7 @@ fn assigning_a_directory_changes_directories_only() {
     let after = cluster.partition("t", 0);
     assert_eq!(
         after.directories,
-        [DirectoryId(fixed_uuid(0x0d, 101)), DirectoryId(broker_directory(2))].into()
+        [DirectoryId(fixed_uuid(0x0d, 101)), DirectoryId(broker_directory(2))]
     );
     assert_eq!((after.isr, after.elr), (before.isr, before.elr));
     assert_eq!(after.leader_epoch, before.leader_epoch);

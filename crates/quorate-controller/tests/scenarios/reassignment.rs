@@ -66,7 +66,7 @@ fn a_reassignment_completes_when_all_targets_are_in_sync() {
     assert_eq!(replica_lists(&cluster), expected_replicas(&[4, 3, 1, 2], &[3, 4], &[1, 2]));
     assert_eq!(
         cluster.partition("t", 0).directories,
-        [4, 3, 1, 2].map(|id| DirectoryId(broker_directory(id))).into()
+        [4, 3, 1, 2].map(|id| DirectoryId(broker_directory(id)))
     );
     assert_eq!(set_isr(&mut cluster, "t", &[1, 2, 3]), NoError);
     assert_eq!(replica_lists(&cluster), expected_replicas(&[4, 3, 1, 2], &[3, 4], &[1, 2]));

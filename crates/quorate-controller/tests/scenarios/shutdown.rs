@@ -101,7 +101,7 @@ fn cluster_with_two_directories() -> TestController {
     let id = cluster.create_assigned_topic("t", &[&[1, 2]]);
     assert_eq!(
         cluster.partition("t", 0).directories,
-        [DirectoryId::UNASSIGNED, DirectoryId(broker_directory(2))].into()
+        [DirectoryId::UNASSIGNED, DirectoryId(broker_directory(2))]
     );
     let code =
         crate::alter_partition::assign_directory(&mut cluster, 1, fixed_uuid(0x0d, 101), id, 0);

@@ -7,10 +7,9 @@
 
 use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{LeaderEpoch, NodeId, PartitionEpoch};
-use smallvec::SmallVec;
 
 use super::directory_interner::DirectoryInterner;
-use super::partition::map_to_list;
+use super::partition::{list_of_first, map_to_list};
 use super::partition_record::{SAME_LEADER, SAME_RECOVERY};
 use super::radix_tree::set_bits;
 use super::topic_indexes::{IndexedFields, ReplicaRole};
@@ -252,7 +251,7 @@ impl PackedPartition {
         }
 
         IndexedFields {
-            roles: SmallVec::from_buf_and_len(roles, count),
+            roles: list_of_first(roles, count),
             leaderless: self.is_leaderless(),
             not_preferred: !self.has_preferred_leader(),
             reassigning: self.layout == PackedLayout::Moving,
@@ -335,7 +334,7 @@ impl PackedPartition {
             nodes[count] = node;
             count += 1;
         }
-        NodeList::from_buf_and_len(nodes, count)
+        list_of_first(nodes, count)
     }
 
     /// A bit for each replica that is on this broker.
@@ -460,20 +459,20 @@ mod tests {
         let nodes = |count: i32| (0..count).map(NodeId).collect::<NodeList>();
         let base = Partition {
             replicas: nodes(3),
-            directories: DirectoryList::from_elem(DirectoryId::MIGRATING, 3),
+            directories: DirectoryList::from([DirectoryId::MIGRATING; 3]),
             ..Partition::default()
         };
         let out_of_line = [
             Partition {
                 replicas: nodes(4),
-                directories: DirectoryList::from_elem(DirectoryId::MIGRATING, 4),
+                directories: DirectoryList::from([DirectoryId::MIGRATING; 4]),
                 ..base.clone()
             },
             Partition { adding: nodes(1), ..base.clone() },
-            Partition { elr: NodeList::from_elem(NodeId(9), 1), ..base.clone() },
-            Partition { isr: NodeList::from_elem(NodeId(1), 5), ..base.clone() },
+            Partition { elr: NodeList::from([NodeId(9); 1]), ..base.clone() },
+            Partition { isr: NodeList::from([NodeId(1); 5]), ..base.clone() },
             Partition { leader: Some(NodeId(9)), ..base.clone() },
-            Partition { replicas: NodeList::from_elem(NodeId(NO_NODE), 3), ..base.clone() },
+            Partition { replicas: NodeList::from([NodeId(NO_NODE); 3]), ..base.clone() },
         ];
         let mut directories = DirectoryInterner::default();
         assert!(PackedPartition::pack(&base, 0, &mut directories).is_some());

@@ -4,10 +4,10 @@ use quorate_types::{DirectoryId, LeaderEpoch, NodeId, PartitionEpoch, TopicId};
 use smallvec::SmallVec;
 
 /// A list of brokers. Up to four brokers need no allocation.
-pub type NodeList = SmallVec<[NodeId; 4]>;
+pub type NodeList = SmallVec<NodeId, 4>;
 
 /// The directories of the replicas. Up to three directories need no allocation.
-pub type DirectoryList = SmallVec<[DirectoryId; 3]>;
+pub type DirectoryList = SmallVec<DirectoryId, 3>;
 
 /// The id of a partition. A topic that is created again has another id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -167,15 +167,20 @@ impl Partition {
 pub(super) fn map_to_list<A: Copy, B: Default, const N: usize>(
     values: &[A],
     map: impl Fn(A) -> B,
-) -> SmallVec<[B; N]>
-where
-    [B; N]: smallvec::Array<Item = B>,
-{
+) -> SmallVec<B, N> {
     if values.len() > N {
         return values.iter().copied().map(map).collect();
     }
     let items = std::array::from_fn(|at| values.get(at).copied().map_or_else(B::default, &map));
-    SmallVec::from_buf_and_len(items, values.len())
+    list_of_first(items, values.len())
+}
+
+/// The list of the first `count` items. A copy of a fixed size is faster than that of a slice.
+#[inline]
+pub(super) fn list_of_first<T, const N: usize>(items: [T; N], count: usize) -> SmallVec<T, N> {
+    let mut list = SmallVec::from(items);
+    list.truncate(count);
+    list
 }
 
 #[cfg(test)]

@@ -123,7 +123,7 @@ fn replica_directories(
     replicas: usize,
 ) -> Result<DirectoryList, InvalidRecordKind> {
     if directories.iter().all(|directory| *directory == DirectoryId::MIGRATING) {
-        return Ok(DirectoryList::from_elem(DirectoryId::MIGRATING, replicas));
+        return Ok(std::iter::repeat_n(DirectoryId::MIGRATING, replicas).collect());
     }
     if directories.len() != replicas {
         let directories = directories.len();

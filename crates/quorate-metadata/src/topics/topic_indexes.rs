@@ -218,7 +218,7 @@ impl TopicIndexes {
 #[derive(Default)]
 pub(super) struct IndexedFields {
     /// The brokers with a role, each once.
-    pub(super) roles: SmallVec<[(NodeId, ReplicaRole); 4]>,
+    pub(super) roles: SmallVec<(NodeId, ReplicaRole), 4>,
     pub(super) leaderless: bool,
     pub(super) not_preferred: bool,
     pub(super) reassigning: bool,

@@ -91,7 +91,7 @@ impl<'a> RuleCounter<'a> {
         let Some(Some((check, _))) = self.topics.get(topic) else {
             return RuleViolations::default();
         };
-        let brokers: SmallVec<[&UsableBroker; 4]> = brokers.collect();
+        let brokers: SmallVec<&UsableBroker, 4> = brokers.collect();
         if brokers.is_empty() {
             return RuleViolations::default();
         }
@@ -120,7 +120,7 @@ impl<'a> RuleCounter<'a> {
             return self.count(topic, &[to]) <= self.count(topic, replicas);
         }
 
-        let mut moved = SmallVec::<[usize; 4]>::from_slice(replicas);
+        let mut moved = SmallVec::<usize, 4>::from(replicas);
         moved[slot] = to;
         let after = self.check(topic, &moved);
         if after.count == 0 && after.domain_counts.iter().all(|count| *count >= replicas.len()) {

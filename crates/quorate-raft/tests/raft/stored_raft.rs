@@ -237,7 +237,7 @@ fn run_with_power_failures(seed: u64, count: usize) {
         now = now + Duration::from_millis(100);
         let has_faults = step < 500;
         if rng.one_in(30) || !has_faults {
-            isolated = Some(rng.index(3)).filter(|_| has_faults);
+            isolated = has_faults.then_some(rng.index(3));
         }
         for (id, node) in nodes.iter_mut().enumerate() {
             if has_faults && rng.one_in(25) {

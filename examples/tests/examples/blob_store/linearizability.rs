@@ -171,7 +171,7 @@ fn judge(name: &str, history: &[Operation]) -> String {
     let mut command = Command::new("go");
     command.current_dir(root.join("checks/interop/linearizability/checker"));
     command.args(["run", "-buildvcs=false", "."]).args([&path, &view]);
-    let output = command.output().expect("this test needs Go 1.19 or newer");
+    let output = command.output().expect("this test needs Go 1.27 or newer");
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 

@@ -315,7 +315,7 @@ impl Client {
 
         if !is_unknown || attempts >= MAX_ATTEMPTS || self.rng.one_in(4) {
             self.pending = None;
-            self.update_topics(&op, Some(&outcome).filter(|_| !is_unknown));
+            self.update_topics(&op, (!is_unknown).then_some(&outcome));
         }
         self.schedule_next_request(now);
     }
