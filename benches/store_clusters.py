@@ -70,7 +70,15 @@ class StoreCluster:
         environment = dict(os.environ)
         if has_slow_syncs or counts_syncs:
             environment["LD_PRELOAD"] = str(self.home / "slow_sync.so")
-            run("cc", "-shared", "-fPIC", "-o", environment["LD_PRELOAD"], BENCHES / "emulation/slow_sync.c")
+            run(
+                "cc",
+                "-std=gnu23",
+                "-shared",
+                "-fPIC",
+                "-o",
+                environment["LD_PRELOAD"],
+                BENCHES / "emulation/slow_sync.c",
+            )
         if has_slow_syncs:
             environment["SLOW_SYNC_FILE"] = str(self.home / "sync-delay")
         if counts_syncs:
@@ -92,7 +100,7 @@ class StoreCluster:
     def _server(self, name: str, argv: Sequence[object], environment: dict[str, str] | None = None) -> procs.Server:
         return self.context.server(procs.Server(name, argv, self.context.log(name), environment))
 
-    def __enter__(self) -> "StoreCluster":
+    def __enter__(self) -> StoreCluster:
         start(self.controller)
         for node in self.nodes:
             node.start()

@@ -19,7 +19,7 @@ concurrency:
 
 env:
   # A new release of Rust brings new lints, which must not fail an unrelated change.
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.100"
 
 jobs:
   check:
@@ -35,11 +35,14 @@ jobs:
           persist-credentials: false
           # Several checks compare with the previous release.
           fetch-depth: 0
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
       - uses: actions/setup-java@v4
         if: matrix.group == 'interop'
         with:
           distribution: temurin
-          java-version: "17"
+          java-version: "25"
       - uses: actions/setup-go@v5
         if: matrix.group == 'testing'
         with:
@@ -91,4 +94,7 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
       - run: checks/mutants/run

@@ -17,6 +17,9 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
       - name: Build the images
         run: |
           docker build --file deploy/Dockerfile --tag registry.example.com/quorate:1 .

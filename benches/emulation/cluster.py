@@ -123,7 +123,7 @@ class Cluster(Controllers):
     def preload_slow_sync(self):
         """Call this before the start, so that `delay_syncs` has an effect."""
         library = self.data_dir / "slow_sync.so"
-        run("cc", "-shared", "-fPIC", "-o", library, pathlib.Path(__file__).with_name("slow_sync.c"))
+        run("cc", "-std=gnu23", "-shared", "-fPIC", "-o", library, pathlib.Path(__file__).with_name("slow_sync.c"))
 
         for node_id, node in self.nodes.items():
             path = self.data_dir / f"sync-delay-{node_id}"
@@ -175,7 +175,7 @@ class Cluster(Controllers):
         # Kafka publishes the applied offset only through JMX. The fetched offset is never behind it.
         try:
             quorum = self.describe_quorum()
-        except (OSError, Failed):
+        except OSError, Failed:
             return -1
         offsets = {node["replicaId"]: node["logEndOffset"] for node in quorum["currentVoters"] + quorum["observers"]}
         return offsets.get(node_id or quorum["leaderId"], -1)
@@ -222,7 +222,7 @@ class Cluster(Controllers):
         try:
             with self.connect(node_id) as connection:
                 return self.write(connection, client_ids)
-        except (OSError, Failed):
+        except OSError, Failed:
             return False
 
     def measure_writes(self, writers, seconds, pause_s=0):
@@ -314,7 +314,7 @@ class FailoverWriter:
                             self.commits.append((time.monotonic(), node_id))
                         else:
                             time.sleep(0.01)
-            except (OSError, Failed):
+            except OSError, Failed:
                 time.sleep(0.1)
 
     def measure_pause(self, disturb):

@@ -26,7 +26,7 @@ static int sync_slowly(long call, int descriptor) {
     count_sync();
 
     const char *path = getenv("SLOW_SYNC_FILE");
-    FILE *file = path ? fopen(path, "r") : NULL;
+    FILE *file = path ? fopen(path, "r") : nullptr;
     if (file) {
         unsigned delay_ms;
         if (fscanf(file, "%u", &delay_ms) == 1) {

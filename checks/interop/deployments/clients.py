@@ -160,6 +160,6 @@ class QuotaClient(Writer):
             with connection, connection.makefile("rb") as response:
                 connection.sendall(struct.pack(">i", len(request)) + request)
                 _size, _correlation_id, _throttle_ms, count, error = struct.unpack(">iiiih", response.read(18))
-        except (OSError, struct.error):
+        except OSError, struct.error:
             return False
         return (count, error) == (1, 0)

@@ -54,7 +54,7 @@ class SimulatedBrokers(threading.Thread):
                 with Connection(address, 10) as connection:
                     connection.send(framed(self.schemas.request(api, version, body, 1, "interop")))
                     frame = connection.receive()
-            except (OSError, Failed):
+            except OSError, Failed:
                 continue
             response = frame and self.schemas.response(api, version, frame)[0]
             if response and not is_not_controller(response):

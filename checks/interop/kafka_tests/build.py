@@ -47,7 +47,7 @@ def class_path(controllers):
     """The class path for `quorate` or `jvm` controllers. Builds what is missing or out of date."""
     missing = [program for program in ("java", "javac", "mvn") if not shutil.which(program)]
     if missing:
-        raise Failed(f"{' and '.join(missing)} not found; Kafka's tests need a JDK of version 17 or later, and Maven")
+        raise Failed(f"{' and '.join(missing)} not found; Kafka's tests need JDK 25, and Maven")
 
     pom = POM.format("".join(_dependencies()))
     sources = sorted(SOURCES.glob("*.java"))

@@ -16,7 +16,7 @@ RESULTS = ROOT / "target" / "linearizability"
 
 
 def build():
-    check(shutil.which("go"), "Go 1.19 or newer is needed to build Porcupine; Debian's package is golang-go")
+    check(shutil.which("go"), "Go 1.27 or newer is needed to build Porcupine")
     code, output = run(["go", "build", "-buildvcs=false", "-o", str(PROGRAM), "."], seconds=600, cwd=SOURCE)
     check(code == 0, output)
 

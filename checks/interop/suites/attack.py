@@ -92,7 +92,7 @@ class Attacker(threading.Thread):
                     log_in(client, self.user)
                 client.send(self.frames[self.connections % len(self.frames)])
                 client.socket.shutdown(socket.SHUT_WR)
-            except (OSError, Failed):
+            except OSError, Failed:
                 pass
             self.connections += 1
             if len(recent) > 5:

@@ -54,7 +54,7 @@ class LeaderMonitor:
         while not stop_event.wait(INTERVAL_S):
             try:
                 partition = client.call("DescribeQuorum", 2, REQUEST)["topics"][0]["partitions"][0]
-            except (Unsent, Failed):
+            except Unsent, Failed:
                 continue
             if partition["errorCode"] == 0:
                 self.leader_seen(node_id, partition["leaderEpoch"], partition["highWatermark"])
