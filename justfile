@@ -10,7 +10,7 @@ default:
 quick:
     .ci/run quick
 
-# What CI runs for every change, also against stock Kafka. It takes about 42 minutes on two cores.
+# What CI runs for every change, also against stock Kafka. It takes about 35 minutes on two cores.
 ci:
     .ci/run
 
