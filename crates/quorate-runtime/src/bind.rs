@@ -2,9 +2,15 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
+use std::time::Duration;
 
 use quorate_node::io::Address;
 use socket2::{Domain, Socket, Type};
+
+/// A process that the program is just starting holds a copy of each socket for a moment. So the port
+/// of a listener that was closed meanwhile gets a second to become free.
+const BIND_RETRIES: u32 = 100;
+const BIND_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// The options of a listening socket and of its connections.
 #[derive(Debug, Clone, Copy)]
@@ -27,7 +33,7 @@ impl Default for SocketOptions {
 /// IPv4 and IPv6 if the system supports both.
 ///
 /// # Errors
-/// If the port is in use, or the host has no address on this machine.
+/// If the port stays in use for a second, or the host has no address on this machine.
 pub fn bind_listener(address: &Address, options: SocketOptions) -> io::Result<TcpListener> {
     let candidates: Vec<SocketAddr> = match (address.host.as_str(), address.port) {
         ("", port) => {
@@ -38,7 +44,7 @@ pub fn bind_listener(address: &Address, options: SocketOptions) -> io::Result<Tc
 
     let mut error = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
     for candidate in candidates {
-        match bind_address(candidate, options) {
+        match bind_when_free(candidate, options) {
             Ok(listener) => return Ok(listener),
             // With the next address two processes would share the name, and peers would reach
             // either.
@@ -47,6 +53,19 @@ pub fn bind_listener(address: &Address, options: SocketOptions) -> io::Result<Tc
         }
     }
     Err(error)
+}
+
+#[allow(clippy::disallowed_methods, reason = "only the start of a node waits here")]
+fn bind_when_free(address: SocketAddr, options: SocketOptions) -> io::Result<TcpListener> {
+    for _ in 0..BIND_RETRIES {
+        match bind_address(address, options) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+                std::thread::sleep(BIND_RETRY_DELAY);
+            }
+            result => return result,
+        }
+    }
+    bind_address(address, options)
 }
 
 fn bind_address(address: SocketAddr, options: SocketOptions) -> io::Result<TcpListener> {
@@ -94,6 +113,24 @@ mod tests {
         assert!((20_000..=40_000).contains(&accepted(small).0));
         assert!((30_000..=60_000).contains(&accepted(small).1));
         assert!(accepted(default).1 > 60_000);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_port_is_bound_again_while_another_thread_starts_processes() {
+        // No other test uses this host, so none takes the port.
+        let port = TcpListener::bind("127.0.0.2:0").unwrap().local_addr().unwrap().port();
+        let address = Address::new("127.0.0.2", port);
+        std::thread::scope(|scope| {
+            let spawner = scope.spawn(|| {
+                for _ in 0..200 {
+                    std::process::Command::new("true").status().unwrap();
+                }
+            });
+            while !spawner.is_finished() {
+                bind_listener(&address, SocketOptions::default()).unwrap();
+            }
+        });
     }
 
     #[test]
