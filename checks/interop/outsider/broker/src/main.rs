@@ -35,11 +35,18 @@ fn main() -> Result<()> {
     let mut second = start(program, Path::new(directory), 2, &ports)?;
 
     let replicas = CreatableReplicaAssignment { broker_ids: vec![2, 1], ..Default::default() };
+    // Below the minimum ISR, a new leader could not commit a record whose commit it has missed.
+    let min_isr = CreatableTopicConfig {
+        name: "min.insync.replicas".into(),
+        value: Some("1".into()),
+        ..Default::default()
+    };
     let topic = CreatableTopic {
         name: "orders".into(),
         num_partitions: -1,
         replication_factor: -1,
         assignments: vec![replicas],
+        configs: vec![min_isr],
         ..Default::default()
     };
     let create =
