@@ -190,13 +190,11 @@ fn start_boxed(
 /// The TLS settings that have the node's certificate.
 fn peer_tls(spec: &BrokerSpec) -> Result<Option<ClientTls>, StartError> {
     let candidates = [spec.inter_broker_security.tls(), spec.client_security.tls()];
-    let Some(tls) = candidates.into_iter().flatten().find(|tls| tls.has_key()) else {
-        return Ok(None);
-    };
-    PeerStream::validate_tls(tls).map_err(|error| {
+    let tls = candidates.into_iter().flatten().find(|tls| tls.has_key());
+    tls.map_or(Ok(()), PeerStream::validate_tls).map_err(|error| {
         StartError::invalid_config(format!("the node cannot accept the other nodes: {error}"))
     })?;
-    Ok(Some(tls.clone()))
+    Ok(tls.cloned())
 }
 
 /// With the files of another storage, the node would pass for one whose replicas are empty.
