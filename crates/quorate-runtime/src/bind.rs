@@ -7,8 +7,8 @@ use std::time::Duration;
 use quorate_node::io::Address;
 use socket2::{Domain, Socket, Type};
 
-/// A process that the program is just starting holds a copy of each socket for a moment. So the port
-/// of a listener that was closed meanwhile gets a second to become free.
+/// A process that the program is just starting holds a copy of each socket for a moment. So the
+/// port of a listener that was closed meanwhile gets a second to become free.
 const BIND_RETRIES: u32 = 100;
 const BIND_RETRY_DELAY: Duration = Duration::from_millis(10);
 
