@@ -72,7 +72,12 @@ fn wait_for_metadata(
     is_complete: impl Fn(&MetadataResponse) -> bool,
 ) -> MetadataResponse {
     let topic = MetadataRequestTopic { name: Some(topic.into()), ..Default::default() };
-    let request = MetadataRequest { topics: Some(vec![topic]), ..Default::default() };
+    // A topic that this request has created would change the loads that the placer sees.
+    let request = MetadataRequest {
+        topics: Some(vec![topic]),
+        allow_auto_topic_creation: false,
+        ..Default::default()
+    };
 
     let started = Instant::now();
     loop {
