@@ -12,9 +12,6 @@ from pathlib import Path
 import release
 from release import ROOT
 
-# The blocks of these pages are no doctests, but together make one program.
-SINGLE_PROGRAM_PAGES = ["docs/broker.md"]
-
 # It has a workspace of its own, which keeps its many dependencies apart.
 TENANT_SERVICE = "examples/tenant_service"
 
@@ -61,10 +58,6 @@ def guide_programs(tree: Path) -> list[GuideProgram]:
     ]
     if not programs:
         raise SystemExit("No crate of the previous release includes a guide. Adapt checks/compatibility/workspace.py.")
-
-    for page in SINGLE_PROGRAM_PAGES:
-        code = "".join(block.code for block in code_blocks(page, (tree / page).read_text()))
-        programs.append(GuideProgram(page, code, is_runnable=False))
     return programs
 
 

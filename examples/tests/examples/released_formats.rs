@@ -33,6 +33,7 @@ use quorate::storage::vfs::OsVfs;
 use quorate::types::{Endpoint, ErrorCode, NodeId, Offset, WallTime};
 use quorate::{BrokerSpec, ControllerSpec, RunningBroker, RunningController, StartError};
 use quorate_examples::broker::{self, PartitionLog, Replicas};
+use quorate_test_support::copy_directory;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
@@ -265,18 +266,6 @@ fn releases() -> Vec<TempDir> {
         fs::read_dir(formats()).unwrap().map(|entry| copy(entry.unwrap().path())).collect();
     assert!(!releases.is_empty());
     releases
-}
-
-fn copy_directory(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let target = to.join(entry.file_name());
-        if entry.path().is_dir() {
-            copy_directory(&entry.path(), &target);
-        } else if entry.file_name() != ".lock" {
-            fs::copy(entry.path(), target).unwrap();
-        }
-    }
 }
 
 #[test]

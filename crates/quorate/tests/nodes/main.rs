@@ -23,6 +23,7 @@ mod observer;
 mod open_access;
 mod operations;
 mod recovery;
+mod released_stores;
 mod router_permission;
 mod routes;
 mod shard_status;
