@@ -12,7 +12,8 @@ pub enum TableError {
         /// The encoder's message.
         reason: String,
     },
-    /// An entry is too large, cannot be encoded as JSON, or could not be read again.
+    /// An entry is too large, cannot be encoded as JSON, could not be read again, or would lose a
+    /// field of another version of the program.
     #[error("entry {key} of table {table} cannot be stored: {reason}")]
     Unwritable {
         /// The table.

@@ -192,7 +192,8 @@ where
     /// type `V` cannot read, such as those of a newer version of your program.
     ///
     /// # Errors
-    /// As for `put_record`. The kept fields count towards the size of the value.
+    /// As for `put_record`. The kept fields count towards the size of the value. Also if an item of
+    /// a list has such a field and is edited, because the item cannot be told from a new one.
     pub fn update_record<Q>(
         self,
         image: &MetadataImage,
@@ -205,12 +206,17 @@ where
         Q: Serialize + ?Sized,
     {
         let mut record = self.put_record(topic, key, value)?;
+        let refuse = |reason: String| {
+            let advice = "to drop all fields that this version cannot read, remove the entry first";
+            self.unwritable(&record.key, format!("{reason}; {advice}"))
+        };
+
         if let Some(stored) = image.tables().get(self.name, &record.key)
             && let Some(new) = &record.value
             && let Some(merged) = with_unknown_fields::<V>(&stored.bytes, new)
+                .map_err(|error| refuse(error.to_string()))?
         {
-            let refuse = |reason| self.unwritable(&record.key, reason);
-            check_entry_size(&record.key, &merged).map_err(refuse)?;
+            check_entry_size(&record.key, merged.as_bytes()).map_err(refuse)?;
             record.value = Some(merged.into());
         }
         Ok(record)

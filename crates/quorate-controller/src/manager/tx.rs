@@ -181,7 +181,8 @@ impl Tx<'_> {
     /// your program may have written them. To drop those fields, [`remove`](Self::remove) it first.
     ///
     /// # Errors
-    /// If the entry cannot be encoded or is too large, or the cluster has not enabled tables.
+    /// If the entry cannot be encoded or is too large, or the cluster has not enabled tables. Also
+    /// if an edited item of a list would lose a field that `V` cannot read.
     pub fn put<K, V, Q>(&mut self, table: Table<K, V>, key: &Q, value: &V) -> Result<(), ApiError>
     where
         K: Serialize + DeserializeOwned + Ord + Borrow<Q>,

@@ -86,21 +86,20 @@ fn nested_values_keep_their_own_fields_and_removed_ones_stay_removed() {
     for (new, expected) in [
         (json!([{"quota": 2}]), json!([b])),
         (json!([{"quota": 2}, {"quota": 1}, {"quota": 3}]), json!([b, a, {"quota": 3}])),
-        (json!([{"quota": 1}, {"quota": 3}]), json!([a, {"quota": 3}])),
     ] {
         assert_eq!(rewritten::<Vec<Tenant>>(json!([a, b]), new), expected);
     }
 }
 
 #[test]
-fn an_item_of_a_set_never_gets_the_fields_of_another() {
+fn each_item_of_a_set_keeps_its_own_fields() {
     let stored = Value::from_iter((0..20).map(|quota| json!({"quota": quota, "twin": quota})));
     let new = Value::from_iter((1..20).map(|quota| json!({"quota": quota})));
 
     let set = rewritten::<HashSet<Tenant>>(stored, new);
     assert_eq!(set.as_array().unwrap().len(), 19);
     for item in set.as_array().unwrap() {
-        assert!(item["twin"].is_null() || item["twin"] == item["quota"], "{item}");
+        assert_eq!(item["twin"], item["quota"]);
     }
 }
 
@@ -117,4 +116,143 @@ fn an_unchanged_value_writes_nothing_and_a_removal_drops_the_fields() {
 
     cluster.call(&(true, r#"{"quota":2}"#.to_owned())).unwrap();
     assert_eq!(entry(&cluster), r#"{"quota":2}"#);
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "kind")]
+enum Internal {
+    Trial,
+    Paid,
+    Team { seats: u32 },
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "kind", content = "plan")]
+enum Adjacent {
+    Trial { seats: u32 },
+    Paid { seats: u32 },
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum Untagged {
+    Team { seats: u32, admins: u32 },
+    Paid { seats: u32 },
+    Trial { days: u32 },
+}
+
+#[derive(Serialize, Deserialize)]
+struct Flattened {
+    #[serde(flatten)]
+    plan: Internal,
+}
+
+#[test]
+fn no_field_moves_to_another_variant() {
+    let (trial, paid) = (json!({"kind": "Trial", "delete_at": 7}), json!({"kind": "Paid"}));
+    assert_eq!(rewritten::<Internal>(trial.clone(), paid.clone()), paid);
+    assert_eq!(rewritten::<Flattened>(trial.clone(), paid.clone()), paid);
+    assert_eq!(
+        rewritten::<BTreeMap<String, Internal>>(
+            json!({"a": trial, "b": trial}),
+            json!({"a": paid, "b": {"kind": "Trial"}})
+        ),
+        json!({"a": paid, "b": trial})
+    );
+
+    let trial = json!({"kind": "Trial", "plan": {"seats": 1, "delete_at": 7}});
+    let paid = json!({"kind": "Paid", "plan": {"seats": 1}});
+    assert_eq!(rewritten::<Adjacent>(trial, paid.clone()), paid);
+
+    let variants = [json!({"seats": 1, "admins": 1}), json!({"seats": 1}), json!({"days": 1})];
+    for (from, to) in [(0, 1), (1, 0), (1, 2), (2, 1)] {
+        let mut stored = variants[from].clone();
+        stored["newer"] = 7.into();
+        assert_eq!(rewritten::<Untagged>(stored, variants[to].clone()), variants[to]);
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+enum Status {
+    Trial,
+    Paid,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Account {
+    name: String,
+    kind: Status,
+    plan: Internal,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    extra: Option<Value>,
+}
+
+#[test]
+fn a_value_that_keeps_its_variant_keeps_its_fields() {
+    let team = |seats| json!({"kind": "Team", "seats": seats, "newer": 7});
+    assert_eq!(rewritten::<Internal>(team(1), json!({"kind": "Team", "seats": 2})), team(2));
+    assert_eq!(
+        rewritten::<Untagged>(json!({"days": 1, "newer": 7}), json!({"days": 2})),
+        json!({"days": 2, "newer": 7})
+    );
+
+    // Neither a string, nor an enum without fields, nor an optional field is a tag.
+    let stored = json!({"name": "a", "kind": "Trial", "plan": team(1), "extra": 1, "owner": "o"});
+    let mut new = json!({"name": "b", "kind": "Paid", "plan": {"kind": "Paid"}});
+    let merged = rewritten::<Account>(stored, new.clone());
+    new["owner"] = "o".into();
+    assert_eq!(merged, new);
+}
+
+#[test]
+fn an_edited_item_that_would_lose_a_field_is_refused_until_the_field_is_dropped() {
+    for stored in [r#"[{"quota":1,"owner":"a"}]"#, r#"[{"quota":1,"owner":"a"},{"quota":1}]"#] {
+        let mut cluster = rolled_back::<Vec<Tenant>>(stored);
+        let edited = stored.replace(r#"1,"owner":"a""#, "2");
+        let error = cluster.call(&(false, edited.clone())).unwrap_err().to_string();
+        assert!(error.contains(r#""owner""#) && error.contains("remove"), "{error}");
+        assert_eq!(entry(&cluster), stored);
+
+        cluster.call(&(true, edited.clone())).unwrap();
+        assert_eq!(entry(&cluster), edited);
+    }
+}
+
+#[test]
+fn an_unknown_field_blocks_no_other_edit() {
+    let item = json!({"quota": 1, "owner": "a"});
+    assert_eq!(
+        rewritten::<Vec<Tenant>>(
+            json!([item, {"limit": 2, "old_credit": 5}]),
+            json!([{"quota": 1}, {"quota": 3}])
+        ),
+        json!([item, {"quota": 3}])
+    );
+    assert_eq!(
+        rewritten::<(Tenant, u32)>(json!([item, 1]), json!([{"quota": 2}, 2])),
+        json!([{"quota": 2, "owner": "a"}, 2])
+    );
+
+    // Many values of one shape do not use up the probes.
+    let all =
+        |value: Value| Value::from_iter((0..2000).map(|key| (key.to_string(), value.clone())));
+    assert_eq!(
+        rewritten::<BTreeMap<String, Tenant>>(all(item), all(json!({"quota": 2, "note": "n"}))),
+        all(json!({"quota": 2, "note": "n", "owner": "a"}))
+    );
+}
+
+#[test]
+fn a_field_that_is_set_to_its_default_is_stored_beside_a_retired_one() {
+    #[derive(Serialize, Deserialize)]
+    struct Limits {
+        #[serde(default)]
+        quota: u32,
+    }
+
+    // Another version may have another default.
+    assert_eq!(
+        rewritten::<Limits>(json!({"retired": 1}), json!({"quota": 0})),
+        json!({"quota": 0, "retired": 1})
+    );
 }
