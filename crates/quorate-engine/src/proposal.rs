@@ -152,6 +152,26 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
         Ok(())
     }
 
+    /// Runs `push_records`, and drops its records if it returns an error. The proposal then goes on
+    /// as before the call, even if a push has failed meanwhile. Changes to the soft state stay.
+    ///
+    /// # Errors
+    /// The error of `push_records`.
+    pub fn attempt<T, E>(
+        &mut self,
+        push_records: impl FnOnce(&mut Self) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let state = self.context.state.clone();
+        let record_count = self.result.records.len();
+        let had_failed = self.result.early_return_reason.is_some();
+
+        push_records(self).inspect_err(|_| {
+            *self.context.state = state;
+            self.result.non_record_work += self.result.records.drain(record_count..).len();
+            self.result.early_return_reason.take_if(|_| !had_failed);
+        })
+    }
+
     /// Allows any number of records, split into several batches at any point. Call it before
     /// pushing more than fit in one batch.
     ///
@@ -230,6 +250,12 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
     /// Makes this command a dry run: the engine sends its response, but discards its records.
     pub fn set_dry_run(&mut self) {
         self.result.dry_run = true;
+    }
+
+    /// Whether the engine will discard the records, after [`set_dry_run`](Self::set_dry_run) or
+    /// [`report_panic`](Self::report_panic).
+    pub fn is_dry_run(&self) -> bool {
+        self.result.dry_run
     }
 
     /// Lets the response overtake the uncommitted steps of long commands, if `is_valid` returns

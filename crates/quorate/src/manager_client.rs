@@ -2,7 +2,8 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use quorate_client::{Client, ClientError};
@@ -10,7 +11,7 @@ use quorate_controller::ApiError;
 use quorate_controller::manager::{
     MAX_CALL_TIME, Manager, decode_response, encode_request, is_transient,
 };
-use quorate_protocol::extensions::{Extension, ManagerCallId};
+use quorate_protocol::extensions::{Extension, ManagerCallId, ManagerCallStatus};
 use quorate_protocol::messages::{CallManagerRequest, CallManagerResponse};
 use quorate_runtime::{ClientSecurity, os_seeded_rng};
 use quorate_types::ErrorCode;
@@ -99,14 +100,8 @@ impl<M: Manager> ManagerClient<M> {
         async move { self.send(message.map_err(ManagerCallError::Refused)?).await }
     }
 
-    async fn send(&self, mut message: CallManagerRequest) -> Result<M::Response, ManagerCallError> {
-        let call = CallInFlight::begin();
-        call.0.add_to(&mut message.unknown_tags);
-        let response = send_with_retries(&self.inner.client, &message).await?;
-        if ManagerCallId::find_in(&response.unknown_tags).is_some() {
-            return Err(ManagerCallError::AlreadyApplied);
-        }
-
+    async fn send(&self, message: CallManagerRequest) -> Result<M::Response, ManagerCallError> {
+        let response = send_once(&self.inner.client, message).await?;
         let code = response.error_code;
         decode_response::<M>(response).map_err(|error| match code {
             ErrorCode::None => ManagerCallError::InvalidResponse(error),
@@ -118,37 +113,77 @@ impl<M: Manager> ManagerClient<M> {
     }
 }
 
-/// The ids without a call in flight. All clients of a process share them, so that a program that
-/// creates a client for each call does not push other programs' ids out of the controllers' table.
-static IDLE_IDS: Mutex<Vec<ManagerCallId>> = Mutex::new(Vec::new());
+/// Sends a request so that it takes effect once. Returns a refusal only if it covers all attempts.
+fn send_once(
+    client: &Client,
+    message: CallManagerRequest,
+) -> BoxFuture<'_, Result<CallManagerResponse, ManagerCallError>> {
+    Box::pin(async move {
+        let mut call = CallInFlight::begin();
+        let has_unanswered = AtomicBool::new(false);
+        let attempt = |unanswered: u32| {
+            has_unanswered.store(unanswered > 0, Ordering::Relaxed);
+            let id = ManagerCallId { unanswered_attempts: unanswered as i32, ..call.id.clone() };
+            let mut message = message.clone();
+            id.add_to(&mut message.unknown_tags);
+            message
+        };
+        let should_retry = |response: &CallManagerResponse| is_transient(response.error_code);
+        let response = client.send_attempts::<CallManagerRequest, _>(attempt, should_retry).await?;
+        if ManagerCallId::find_in(&response.unknown_tags).is_some() {
+            return Err(ManagerCallError::AlreadyApplied);
+        }
+
+        let status = ManagerCallStatus::find_in(&response.unknown_tags).unwrap_or_default();
+        if status.is_id_reused {
+            call.id = new_id();
+        }
+        let code = response.error_code;
+        let is_refusal = !code.is_none() && !is_transient(code);
+        let may_yet_apply = has_unanswered.into_inner() && !status.is_cancelled;
+        if status.is_id_reused || (is_refusal && may_yet_apply) {
+            let error = ApiError { code, message: response.error_message };
+            return Err(ManagerCallError::OutcomeUnknown(error));
+        }
+        Ok(response)
+    })
+}
+
+/// The ids without a call in flight, each with the process that drew it. All clients of a process
+/// share them, so that a program that creates a client for each call does not push other programs'
+/// ids out of the controllers' table.
+static IDLE_IDS: Mutex<Vec<(u32, ManagerCallId)>> = Mutex::new(Vec::new());
 
 /// Reserves an id for one call. If concurrent calls shared an id, a call that another one has
-/// overtaken would count as a retry.
-struct CallInFlight(ManagerCallId);
+/// overtaken would be refused.
+struct CallInFlight {
+    process: u32,
+    id: ManagerCallId,
+}
 
 impl CallInFlight {
     fn begin() -> CallInFlight {
-        let idle = IDLE_IDS.lock().pop();
-        let mut id = idle.unwrap_or_else(|| ManagerCallId {
-            client_id: os_seeded_rng().uuid(),
-            ..Default::default()
-        });
-        id.sequence += 1;
-        CallInFlight(id)
+        // A forked process has copies of the ids that its parent goes on using.
+        let process = std::process::id();
+        let idle = IDLE_IDS.lock().pop().filter(|(owner, _)| *owner == process);
+        let mut id = idle.map_or_else(new_id, |(_, id)| id);
+
+        // The clones of a virtual machine share even the process id. With the time as their
+        // sequence numbers, their equal requests still differ.
+        let nanos = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
+        id.sequence = (id.sequence + 1).max(i64::try_from(nanos).unwrap_or(0));
+        CallInFlight { process, id }
     }
 }
 
 impl Drop for CallInFlight {
     fn drop(&mut self) {
-        IDLE_IDS.lock().push(self.0.clone());
+        IDLE_IDS.lock().push((self.process, self.id.clone()));
     }
 }
 
-fn send_with_retries<'a>(
-    client: &'a Client,
-    message: &'a CallManagerRequest,
-) -> BoxFuture<'a, Result<CallManagerResponse, ClientError>> {
-    Box::pin(client.send_with_retries(message, |response| is_transient(response.error_code)))
+fn new_id() -> ManagerCallId {
+    ManagerCallId { client_id: os_seeded_rng().uuid(), ..Default::default() }
 }
 
 // Deriving these would require them of the manager.
@@ -171,14 +206,17 @@ impl<M> fmt::Debug for ManagerClient<M> {
 #[non_exhaustive]
 pub enum ManagerCallError {
     /// The manager or its controller has refused the request, or the request could not be encoded.
-    /// This attempt has changed nothing. If an earlier attempt had, the error would be
-    /// [`AlreadyApplied`](Self::AlreadyApplied), unless the controller is of version 0.1.
+    /// The call has changed nothing, and none of its attempts will.
     #[error("{0}")]
     Refused(ApiError),
-    /// The request has taken effect, but its response was lost. The manager would have changed the
-    /// metadata again or has refused the retry, so read the result instead of repeating the call.
+    /// The request has taken effect, but its response was lost, and the manager has not given the
+    /// same response to the retry. Read the result instead of repeating the call.
     #[error("the request was already applied, but its response was lost; do not repeat it")]
     AlreadyApplied,
+    /// The last attempt was refused, but an earlier attempt may have taken effect, or may still do
+    /// so. The controller could not cancel that attempt, for example because it is of version 0.2.
+    #[error("the request may have taken effect, although its last attempt was refused: {0}")]
+    OutcomeUnknown(ApiError),
     /// Controllers responded, but none could handle the request in time. The request may have taken
     /// effect.
     #[error(
@@ -195,8 +233,8 @@ pub enum ManagerCallError {
     #[error("{0}")]
     InvalidResponse(ApiError),
     /// The login failed, the server has no manager, no active controller responded in time, or the
-    /// request was [given up](ClientError::OutcomeUnknown). In the last two cases the request may
-    /// have taken effect.
+    /// request was [given up](ClientError::OutcomeUnknown). An earlier attempt may have taken
+    /// effect.
     #[error(transparent)]
     Client(#[from] ClientError),
 }

@@ -76,7 +76,7 @@ fn tables_are_listed_and_printed_with_their_control_characters_escaped() {
         controller.runtime.block_on(client.call(&(key.to_owned(), value.to_owned()))).unwrap();
     }
 
-    let list = "Table          Entries  Bytes\nlengths        1        5\nquorate:calls  1        32\nroutes         2        214\n";
+    let list = "Table          Entries  Bytes\nlengths        1        5\nquorate:calls  1        64\nroutes         2        214\n";
     assert_eq!(controller.run("table"), (0, list.to_owned()));
     assert_eq!(
         controller.run_json("table").1[2],

@@ -1,7 +1,9 @@
 //! A client of a cluster: it finds brokers, leaders and the active controller.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -353,12 +355,31 @@ impl Client {
         request: &R,
         is_transient: impl Fn(&R::Response) -> bool,
     ) -> Result<R::Response, ClientError> {
+        self.send_attempts::<R, _>(|_| request, is_transient).await
+    }
+
+    /// Like [`send_with_retries`](Self::send_with_retries), but builds the request for each attempt.
+    /// The argument of `request` is the number of earlier attempts that have had no response. Such
+    /// an attempt may still reach a controller later.
+    ///
+    /// # Errors
+    /// As for `send_with_retries`.
+    pub async fn send_attempts<R: ApiRequest, B: Borrow<R>>(
+        &self,
+        request: impl Fn(u32) -> B,
+        is_transient: impl Fn(&R::Response) -> bool,
+    ) -> Result<R::Response, ClientError> {
         let limit = self.shared.config.request_timeout;
         let last = Mutex::new(None);
         let budget = RetryBudget::default();
+        let unanswered = AtomicU32::new(0);
 
         let attempt = || async {
-            let result = self.send_with_budget(request, &budget).await;
+            let request = request(unanswered.load(Ordering::Relaxed));
+            let result = self.send_with_budget(request.borrow(), &budget).await;
+            if result.as_ref().is_err_and(|error| !error.is_retriable()) {
+                unanswered.fetch_add(1, Ordering::Relaxed);
+            }
             if !result.as_ref().map_or_else(ClientError::is_transient, &is_transient) {
                 return Some(result);
             }
@@ -382,7 +403,11 @@ impl Client {
             Some(Err(error)) => error.to_string(),
             None => "the first attempt has not ended".to_owned(),
         };
-        Err(ClientError::ControllerTimedOut { api: request.api(), timeout: limit, reason })
+        Err(ClientError::ControllerTimedOut {
+            api: request(0).borrow().api(),
+            timeout: limit,
+            reason,
+        })
     }
 }
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_engine::EarlyReturn;
 use quorate_metadata::authorizer::Principal;
-use quorate_protocol::extensions::{Extension, ManagerCallId};
+use quorate_protocol::extensions::{Extension, ManagerCallId, ManagerCallStatus};
 use quorate_protocol::messages::{CallManagerRequest, CallManagerResponse};
 use quorate_types::{ErrorCode, catch_panic};
 
-use super::applied_calls::Call;
+use super::applied_calls::{Call, CallState};
 use super::messages::check_payload_size;
 use super::{RawManager, Tx};
 use crate::error::policy_error;
@@ -46,33 +46,106 @@ pub(crate) fn handle_call(
     request: &CallManagerRequest,
     principal: &Principal,
 ) -> CallManagerResponse {
-    let id = ManagerCallId::find_in(&request.unknown_tags);
-    let call = id.as_ref().map(Call::new);
-    let is_retry = call.as_ref().is_some_and(|call| call.is_applied(proposal.state()));
+    let run = |proposal: &mut Proposal<'_>| {
+        let called =
+            catch_panic(|| call_manager(controller, proposal, &request.payload, principal));
+        called.unwrap_or_else(|panic| {
+            let message = format!("the manager {}", panic.summary());
+            proposal.report_panic(panic);
+            Err(ApiError::new(ErrorCode::UnknownServerError, message))
+        })
+    };
+    let Some(id) = ManagerCallId::find_in(&request.unknown_tags) else {
+        let result = run(proposal);
+        return finish_call(proposal, result);
+    };
 
-    let called = catch_panic(|| call_manager(controller, proposal, &request.payload, principal));
-    let mut result = called.unwrap_or_else(|panic| {
-        let message = format!("the manager {}", panic.summary());
-        proposal.report_panic(panic);
-        Err(ApiError::new(ErrorCode::UnknownServerError, message))
-    });
+    let call = Call::new(&id, &request.payload);
+    match call.state(proposal.state()) {
+        CallState::Superseded => {
+            let message = "another call has used the id of this call, for example in a copy of this \
+                           process; send it with a new id";
+            let error = ApiError::new(ErrorCode::OutOfOrderSequenceNumber, message);
+            let mut response = call_response(Err(error));
+            let status = ManagerCallStatus { is_id_reused: true, ..Default::default() };
+            status.add_to(&mut response.unknown_tags);
+            response
+        }
 
-    // No response is stored, so a retry gets one only if the manager recognizes the retry too.
-    let has_changes = !proposal.records().is_empty();
-    if let Some(id) = id.filter(|_| is_retry && (has_changes || result.is_err())) {
+        // Only the hash of the response is stored, so the manager has to repeat the response.
+        CallState::Applied { response } => {
+            let repeated = proposal.attempt(|proposal| {
+                let payload = run(proposal).map_err(drop)?;
+                let is_same =
+                    proposal.records().is_empty() && response == Some(call.hash(&payload));
+                is_same.then_some(payload).ok_or(())
+            });
+            repeated.map_or_else(
+                |()| already_applied_response(&id),
+                |payload| call_response(Ok(payload)),
+            )
+        }
+
+        CallState::Open => {
+            // A refusal drops the manager's records, but not the cancellation that follows them.
+            let result =
+                if call.has_unanswered_attempts() { proposal.attempt(run) } else { run(proposal) };
+            store_call(controller, proposal, &call, result)
+        }
+    }
+}
+
+/// Stores that a call is applied or cancelled, if it is either, and returns its response.
+fn store_call(
+    controller: &QuorumController,
+    proposal: &mut Proposal<'_>,
+    call: &Call<'_>,
+    result: Result<Bytes, ApiError>,
+) -> CallManagerResponse {
+    let applied_response = result.as_ref().ok().filter(|_| !proposal.records().is_empty());
+    let is_cancelled = applied_response.is_none() && call.has_unanswered_attempts();
+    if proposal.is_dry_run() || (applied_response.is_none() && !is_cancelled) {
+        return finish_call(proposal, result);
+    }
+
+    match check_tables_enabled(controller, proposal) {
+        Ok(()) => {}
+        // A new cluster has tables as soon as its voters have registered, and clients wait for
+        // that.
+        Err(reason @ TablesDisabled::NotFinalized) if proposal.state().has_safe_defaults() => {
+            return finish_call(proposal, Err(reason.into()));
+        }
+        // A manager that only changes topics can run beside Kafka's nodes, which allow no tables.
+        Err(_) => return finish_call(proposal, result),
+    }
+
+    // If a push fails, the proposal remembers why, and the engine reports that reason instead.
+    let _ = match applied_response {
+        Some(response) => call.store_applied(proposal, response),
+        None => call.store_cancelled(proposal),
+    };
+    let mut response = call_response(result);
+    if is_cancelled {
+        ManagerCallStatus { is_cancelled, ..Default::default() }.add_to(&mut response.unknown_tags);
+    }
+    response
+}
+
+fn finish_call(
+    proposal: &mut Proposal<'_>,
+    result: Result<Bytes, ApiError>,
+) -> CallManagerResponse {
+    // The manager may have pushed records before it failed.
+    if result.is_err() {
         proposal.set_dry_run();
-        return already_applied_response(&id);
     }
-    if let Some(call) = call.filter(|_| has_changes) {
-        result =
-            result.and_then(|payload| store_call(controller, proposal, &call).map(|()| payload));
-    }
+    call_response(result)
+}
 
+fn call_response(result: Result<Bytes, ApiError>) -> CallManagerResponse {
     match result {
         Ok(payload) => CallManagerResponse { payload, ..Default::default() },
         Err(error) => {
-            // The manager may have pushed records before it failed.
-            proposal.set_dry_run();
             let ApiError { code, message } = policy_error(error);
             // `ApiError::new` truncates long messages, but a manager can build an error without
             // that constructor.
@@ -93,24 +166,6 @@ fn already_applied_response(id: &ManagerCallId) -> CallManagerResponse {
     // The field tells this error from one of the manager with the same code.
     id.add_to(&mut response.unknown_tags);
     response
-}
-
-fn store_call(
-    controller: &QuorumController,
-    proposal: &mut Proposal<'_>,
-    call: &Call,
-) -> Result<(), ApiError> {
-    match check_tables_enabled(controller, proposal) {
-        // A proposal that has failed remembers why, and the engine reports that reason.
-        Ok(()) => call.store(proposal).map_err(|_| ErrorCode::PolicyViolation.into()),
-        // A new cluster has tables as soon as its voters have registered, and clients wait for
-        // that.
-        Err(reason @ TablesDisabled::NotFinalized) if proposal.state().has_safe_defaults() => {
-            Err(reason.into())
-        }
-        // A manager that only changes topics can run beside Kafka's nodes, which allow no tables.
-        Err(_) => Ok(()),
-    }
 }
 
 fn call_manager(

@@ -302,8 +302,9 @@ impl<M: Manager> ManagerHarness<M> {
         }
     }
 
-    /// Sends a request, fails over, and sends the request again, as a client does if the first
-    /// response is lost. Returns the response to the retry.
+    /// Sends a request, fails over, and sends the request again, as a program does after a timeout.
+    /// Returns the response to the retry. A `ManagerClient` that retries by itself gets that
+    /// response only if it equals the first.
     ///
     /// # Errors
     /// If the first request is refused.

@@ -53,7 +53,7 @@
 //!   it out in [`tick`](Manager::tick).
 //! - **A request with a [`ManagerCallId`](quorate_protocol::extensions::ManagerCallId) takes effect
 //!   once.** `ManagerClient` adds that id. A retry runs again, and its response is sent if it
-//!   succeeds and changes nothing. Otherwise it is discarded, and fails with
+//!   equals the first and nothing changes. Otherwise the retry is discarded, and fails with
 //!   `DUPLICATE_SEQUENCE_NUMBER`. A client of your own adds the id too, or sends only idempotent
 //!   requests. The controllers remember the last call of 100,000 concurrent callers for an hour,
 //!   and a client retries for at most 15 minutes. That memory is a table, so a cluster that still

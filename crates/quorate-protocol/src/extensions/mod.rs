@@ -28,6 +28,7 @@
 //! | 10020 | CallManager | [`ManagerCallId`] |
 //! | 10021 | the requests Fetch and FetchSnapshot | [`AcceptsRedaction`] |
 //! | 10022 | Fetch, DescribeCluster | [`ConfirmedRead`] |
+//! | 10023 | the response to CallManager | [`ManagerCallStatus`] |
 //!
 //! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside
 //! Kafka's, because the same code dispatches them: [CallManager](crate::messages::call_manager),
@@ -67,7 +68,7 @@ pub use health::{
     VoterAddress,
 };
 pub use log_reports::{EpochEndData, LogReport, LogReports, LogReportsResponse};
-pub use manager_call::ManagerCallId;
+pub use manager_call::{ManagerCallId, ManagerCallStatus};
 pub use quorum::{
     AcceptsRedaction, BootstrapPeer, BootstrapStatusRequest, BootstrapStatusResponse,
     ConfirmedRead, FetchWindow, LastRecoveryData, ObserverIdentity, VoterReplacement,

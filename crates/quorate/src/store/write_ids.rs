@@ -16,6 +16,8 @@ use super::WriteId;
 pub struct WriteIds {
     last: WriteId,
     clock: Clock,
+    /// The process that has drawn the writer's id.
+    process: u32,
 }
 
 impl WriteIds {
@@ -23,11 +25,17 @@ impl WriteIds {
     pub fn new() -> WriteIds {
         let random = os_random_bytes();
         let writer = Uuid::from_bytes(std::array::from_fn(|index| random[index]));
-        WriteIds { last: WriteId { writer, sequence: 0, time: WallTime(0) }, clock: Clock::new() }
+        let last = WriteId { writer, sequence: 0, time: WallTime(0) };
+        WriteIds { last, clock: Clock::new(), process: std::process::id() }
     }
 
     /// The id for the next write and all its retries.
     pub fn next_id(&mut self) -> WriteId {
+        // The writes of a forked process would otherwise count as retries of its parent's.
+        if self.process != std::process::id() {
+            *self = WriteIds::new();
+        }
+
         self.last.sequence += 1;
         self.last.time = self.last.time.max(self.clock.now().wall);
         self.last

@@ -13,6 +13,8 @@ mod feature_pairs;
 mod fetch;
 mod foreign_clusters;
 mod forged_requests;
+#[cfg(unix)]
+mod forks;
 mod frames;
 mod large_transfers;
 mod leaders;

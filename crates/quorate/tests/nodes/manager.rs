@@ -1,11 +1,14 @@
 //! The client of a user's manager finds the active controller, logs in, and outlasts failovers.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quorate::ClientSecurity;
-use quorate::client::ClientError;
+use quorate::client::{Client, ClientError};
 use quorate::controller::manager::*;
 use quorate::controller::{ApiError, Plugins};
 use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
@@ -156,44 +159,55 @@ impl Manager for Counter {
     }
 }
 
-/// Passes frames on to a server, but closes the connection instead of the first successful response
-/// to CallManager.
-fn lose_first_response(server: String) -> String {
-    use std::io::{self, Read, Write};
-    use std::net::TcpStream;
-    use std::sync::atomic::{AtomicBool, Ordering};
+fn read_frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let mut length = [0; 4];
+    stream.read_exact(&mut length)?;
+    let mut body = vec![0; u32::from_be_bytes(length) as usize];
+    stream.read_exact(&mut body)?;
+    Ok([&length[..], &body].concat())
+}
 
-    fn read_frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-        let mut length = [0; 4];
-        stream.read_exact(&mut length)?;
-        let mut body = vec![0; u32::from_be_bytes(length) as usize];
-        stream.read_exact(&mut body)?;
-        Ok([&length[..], &body].concat())
-    }
+fn exchange(server: &mut TcpStream, request: &[u8]) -> io::Result<Vec<u8>> {
+    server.write_all(request)?;
+    read_frame(server)
+}
 
+/// Passes frames on to a server, but leaves each CallManager to `forward`. Closes the connection
+/// if `forward` returns no response.
+fn start_proxy(
+    server: String,
+    forward: impl Fn(&mut TcpStream, &[u8]) -> Option<Vec<u8>> + Send + Sync + 'static,
+) -> String {
     let listener = bind_free_port();
     let address = listener.local_addr().unwrap().to_string();
-    let has_lost = Arc::new(AtomicBool::new(false));
+    let forward = Arc::new(forward);
     std::thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
-            let (mut server, has_lost) = (TcpStream::connect(&server).unwrap(), has_lost.clone());
-            std::thread::spawn(move || -> io::Result<()> {
+            let (mut server, forward) = (TcpStream::connect(&server).unwrap(), forward.clone());
+            std::thread::spawn(move || -> Option<()> {
                 loop {
-                    let request = read_frame(&mut client)?;
-                    server.write_all(&request)?;
-                    let response = read_frame(&mut server)?;
-
-                    let is_applied =
-                        request[4..6] == 10_000_u16.to_be_bytes() && response[9..11] == [0, 0];
-                    if is_applied && !has_lost.swap(true, Ordering::Relaxed) {
-                        return Ok(());
-                    }
-                    client.write_all(&response)?;
+                    let request = read_frame(&mut client).ok()?;
+                    let response = if request[4..6] == 10_000_u16.to_be_bytes() {
+                        forward(&mut server, &request)?
+                    } else {
+                        exchange(&mut server, &request).ok()?
+                    };
+                    client.write_all(&response).ok()?;
                 }
             });
         }
     });
     address
+}
+
+/// A proxy that loses the first successful response to CallManager.
+fn lose_first_response(server: String) -> String {
+    let has_lost = AtomicBool::new(false);
+    start_proxy(server, move |server, request| {
+        let response = exchange(server, request).ok()?;
+        let is_applied = response[9..11] == [0, 0];
+        (!is_applied || has_lost.swap(true, Ordering::Relaxed)).then_some(response)
+    })
 }
 
 #[test]
@@ -218,4 +232,99 @@ fn a_call_whose_response_is_lost_takes_effect_once_and_concurrent_calls_all_do()
     let mut counts = calls.map(|call| runtime.block_on(call).unwrap().unwrap());
     counts.sort_unstable();
     assert!(counts.into_iter().eq(2..=51), "{counts:?}");
+}
+
+const BALANCE: Table<(), i32> = Table::new("balance");
+
+/// Adds an amount to a balance, unless that would make the balance negative.
+struct Account {
+    /// Whether such a request fails, instead of getting the response `false`.
+    refuses_overdrafts: bool,
+}
+
+impl Manager for Account {
+    type Request = i32;
+    type Response = bool;
+
+    fn handle(&self, tx: &mut Tx<'_>, amount: i32) -> Result<bool, ApiError> {
+        match tx.get(BALANCE, &())?.unwrap_or(0) + amount {
+            ..0 if self.refuses_overdrafts => Err(ErrorCode::PolicyViolation.into()),
+            ..0 => Ok(false),
+            balance => tx.put(BALANCE, &(), &balance).map(|()| true),
+        }
+    }
+}
+
+#[test]
+fn a_delayed_attempt_takes_no_effect_after_its_call_has_ended_without_one() {
+    for refuses_overdrafts in [false, true] {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let socket = bind_free_port();
+        let server = socket.local_addr().unwrap().to_string();
+
+        // The proxy holds back the first attempt to withdraw.
+        let delayed = Arc::new(OnceLock::new());
+        let proxy = start_proxy(server.clone(), {
+            let delayed = delayed.clone();
+            move |server, request| {
+                let is_withdrawal = request.array_windows().any(|bytes| bytes == b"-777");
+                if is_withdrawal && delayed.set(request.to_vec()).is_ok() {
+                    return None;
+                }
+                exchange(server, request).ok()
+            }
+        });
+        let mut spec = quorate::ControllerSpec::standalone(directory.path(), &proxy).unwrap();
+        spec.config.plugins = Plugins::default().with_manager(Account { refuses_overdrafts });
+        let controller = runtime.block_on(spec.with_socket(socket).start()).unwrap();
+
+        // The deposit comes from a client without ids, so it supersedes no attempt.
+        let account = client::<Account>(&proxy, None);
+        runtime.block_on(account.call(&1)).unwrap();
+        match runtime.block_on(account.call(&-777)) {
+            Ok(false) if !refuses_overdrafts => {}
+            Err(ManagerCallError::Refused(_)) if refuses_overdrafts => {}
+            other => panic!("{other:?}"),
+        }
+        let deposit = encode_request::<Account>(&999, Duration::from_secs(30)).unwrap();
+        let other = runtime.block_on(Client::connect(&proxy)).unwrap();
+        runtime.block_on(other.send_to_controller(&deposit)).unwrap();
+
+        exchange(&mut TcpStream::connect(&server).unwrap(), delayed.get().unwrap()).unwrap();
+        let image = controller.metadata().unwrap().image;
+        assert_eq!(BALANCE.get(&image, &()), Ok(Some(1000)));
+    }
+}
+
+#[test]
+fn a_refusal_that_does_not_cancel_a_lost_attempt_leaves_the_outcome_unknown() {
+    /// The engine drops all records of a call that panics, and so also the cancellation.
+    struct Panics;
+
+    impl Manager for Panics {
+        type Request = ();
+        type Response = ();
+
+        fn handle(&self, _: &mut Tx<'_>, (): ()) -> Result<(), ApiError> {
+            panic!("a mistake of the manager");
+        }
+    }
+
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let socket = bind_free_port();
+    let has_lost = AtomicBool::new(false);
+    let proxy = start_proxy(socket.local_addr().unwrap().to_string(), move |server, request| {
+        has_lost.swap(true, Ordering::Relaxed).then(|| exchange(server, request).ok())?
+    });
+    let mut spec = quorate::ControllerSpec::standalone(directory.path(), &proxy).unwrap();
+    spec.config.plugins = Plugins::default().with_manager(Panics);
+    let _controller = runtime.block_on(spec.with_socket(socket).start()).unwrap();
+
+    let client = client::<Panics>(&proxy, None);
+    let error = runtime.block_on(client.call(&())).unwrap_err();
+    assert!(error.to_string().contains("may have taken effect"), "{error}");
+    let error = runtime.block_on(client.call(&())).unwrap_err();
+    assert!(matches!(error, ManagerCallError::Refused(_)), "{error}");
 }

@@ -29,18 +29,21 @@ impl TestCluster {
         &mut self,
         request: &M::Request,
     ) -> Result<M::Response, ApiError> {
-        let mut request = encode_request::<M>(request, CALL_TIMEOUT)?;
+        let request = encode_request::<M>(request, CALL_TIMEOUT)?;
         self.last_manager_call += 1;
-        ManagerCallId { sequence: self.last_manager_call, ..Default::default() }
-            .add_to(&mut request.unknown_tags);
-        let request = Request::from(request);
+        let mut call = ManagerCallId { sequence: self.last_manager_call, ..Default::default() };
         let deadline = self.now() + CALL_TIMEOUT;
 
         let message = "no active controller with a manager has responded";
         let mut result = Err(ApiError::new(ErrorCode::RequestTimedOut, message));
         while self.now() < deadline {
-            let response =
-                self.reachable_active_controller().and_then(|id| self.call(id, &request));
+            let response = self.reachable_active_controller().and_then(|id| {
+                let mut attempt = request.clone();
+                call.add_to(&mut attempt.unknown_tags);
+                let response = self.call(id, &Request::from(attempt));
+                call.unanswered_attempts += i32::from(response.is_none());
+                response
+            });
             if let Some(Response::CallManager(response)) = response {
                 let is_final = !is_transient(response.error_code);
                 result = decode_response::<M>(response);
