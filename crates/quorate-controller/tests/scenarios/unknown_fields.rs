@@ -256,3 +256,126 @@ fn a_field_that_is_set_to_its_default_is_stored_beside_a_retired_one() {
         json!({"quota": 0, "retired": 1})
     );
 }
+
+#[test]
+fn no_field_moves_between_variants_beside_a_fallback() {
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "kind")]
+    enum WithFallback {
+        Trial,
+        Paid,
+        #[serde(untagged)]
+        Unknown(Value),
+    }
+
+    #[derive(Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum OneOrMany {
+        One(Internal),
+        Many(Vec<Internal>),
+    }
+
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "kind")]
+    enum WithOther {
+        #[serde(alias = "Demo")]
+        Trial,
+        #[serde(other)]
+        Unknown,
+    }
+
+    let (trial, paid) = (json!({"kind": "Trial", "delete_at": 7}), json!({"kind": "Paid"}));
+    assert_eq!(rewritten::<WithFallback>(trial.clone(), paid.clone()), paid);
+    assert_eq!(rewritten::<OneOrMany>(trial.clone(), paid.clone()), paid);
+
+    let unknown = json!({"kind": "Unknown"});
+    assert_eq!(rewritten::<WithOther>(json!({"kind": "New", "sla": 5}), unknown.clone()), unknown);
+    let renamed = json!({"kind": "Demo", "delete_at": 7});
+    assert_eq!(rewritten::<WithOther>(renamed, json!({"kind": "Trial"})), trial);
+}
+
+#[test]
+fn an_optional_part_is_not_taken_for_a_variant() {
+    #[derive(Serialize, Deserialize)]
+    struct Listener {
+        #[serde(flatten)]
+        tenant: Option<Tenant>,
+    }
+
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "kind")]
+    enum Plan {
+        Paid,
+        Trial(Tenant),
+    }
+
+    let (without, with) = (json!({"owner": "o"}), json!({"owner": "o", "quota": 1}));
+    assert_eq!(rewritten::<Listener>(without.clone(), json!({"quota": 1})), with);
+    assert_eq!(rewritten::<Listener>(with, json!({})), without);
+
+    // Only one of the variants knows the field `note`.
+    let paid = json!({"kind": "Paid", "note": "newer"});
+    assert_eq!(
+        rewritten::<BTreeMap<String, Plan>>(
+            json!({"a": paid, "b": {"kind": "Trial", "quota": 1, "note": "n", "owner": "o"}}),
+            json!({"a": {"kind": "Paid"}, "b": {"kind": "Trial", "quota": 1}})
+        ),
+        json!({"a": paid, "b": {"kind": "Trial", "quota": 1, "owner": "o"}})
+    );
+}
+
+#[test]
+fn items_that_differ_only_in_a_nested_list_keep_their_own_fields() {
+    #[derive(Serialize, Deserialize, PartialEq, Eq, Hash)]
+    struct Group {
+        members: Vec<u32>,
+    }
+
+    let stored = Value::from_iter((0..20).map(|id| json!({"members": [id], "twin": [id]})));
+    let new = Value::from_iter((0..20).map(|id| json!({"members": [id]})));
+    for item in rewritten::<HashSet<Group>>(stored, new).as_array().unwrap() {
+        assert_eq!(item["twin"], item["members"]);
+    }
+
+    let second = json!({"members": [2, 1], "owner": "b"});
+    let stored = json!([{"members": [1, 2], "owner": "a"}, second]);
+    assert_eq!(rewritten::<Vec<Group>>(stored, json!([{"members": [2, 1]}])), json!([second]));
+}
+
+#[test]
+fn an_item_that_the_type_spells_differently_is_not_edited() {
+    #[derive(Serialize, Deserialize)]
+    struct Rule {
+        weight: f64,
+    }
+
+    assert_eq!(
+        rewritten::<Vec<Rule>>(
+            json!([{"weight": 1, "retired": 1}]),
+            json!([{"weight": 1.0}, {"weight": 2.0}])
+        ),
+        json!([{"weight": 1.0, "retired": 1}, {"weight": 2.0}])
+    );
+}
+
+#[test]
+fn many_changed_values_of_a_map_need_few_probes() {
+    #[derive(Serialize, Deserialize)]
+    enum State {
+        Idle,
+        Done,
+        Running(Tenant, u32),
+    }
+
+    let map = |unit: &str, running: Value| {
+        let value = |key| if key % 2 == 0 { unit.into() } else { json!({"Running": running}) };
+        Value::from_iter((0..3000).map(|key| (key.to_string(), value(key))))
+    };
+    assert_eq!(
+        rewritten::<BTreeMap<String, State>>(
+            map("Idle", json!([{"quota": 1, "owner": "a"}, 1])),
+            map("Done", json!([{"quota": 2}, 1]))
+        ),
+        map("Done", json!([{"quota": 2, "owner": "a"}, 1]))
+    );
+}

@@ -1,38 +1,50 @@
 //! Compares JSON values that a type may have reordered, or stripped of unknown fields.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use serde_json::value::RawValue;
 
 /// Pairs each stored item with what the type has made of it.
 pub(super) fn pair_items<'a>(
-    stored: Vec<&'a RawValue>,
-    known: Vec<&'a RawValue>,
+    stored: &[&'a RawValue],
+    known: &[&'a RawValue],
 ) -> Vec<(&'a RawValue, &'a RawValue)> {
-    let pair = |stored: &[&'a RawValue], known: &[&'a RawValue]| {
-        Vec::from_iter(stored.iter().copied().zip(known.iter().copied()))
-    };
-    let all_agree = |pairs: &[(&RawValue, &RawValue)]| {
-        pairs.iter().all(|(stored, known)| agree(&value(stored.get()), &value(known.get())))
-    };
-    let in_order = pair(&stored, &known);
-    if all_agree(&in_order) {
-        return in_order;
-    }
+    let [stored_values, known_values] =
+        [stored, known].map(|items| Vec::from_iter(items.iter().map(|item| value(item.get()))));
 
-    // A set encodes its items in another order. Sorting by the common fields aligns both sides.
-    let [stored_names, known_names] = [&stored, &known].map(|items| {
+    // A list keeps its order, even if the type spells some of its items differently.
+    let mut pairs = Vec::from_iter((0..stored.len()).zip(0..known.len()));
+    let values = stored_values.iter().zip(&known_values);
+    let in_order = values.filter(|(stored, known)| agree(stored, known)).count();
+    if in_order < stored.len() {
+        // A set encodes its items in another order, or merges some of them.
+        let [stored_keys, known_keys] = common_keys(&stored_values, &known_values);
+        let mut unused = BTreeMap::<_, Vec<_>>::new();
+        for (at, key) in stored_keys.iter().enumerate().rev() {
+            unused.entry(key).or_default().push(at);
+        }
+        let by_key = known_keys.iter().enumerate();
+        let by_key = by_key.filter_map(|(at, key)| Some((unused.get_mut(key)?.pop()?, at)));
+
+        let by_key = Vec::from_iter(by_key);
+        if by_key.len() > in_order || stored.len() != known.len() {
+            pairs = by_key;
+        }
+    }
+    pairs.into_iter().map(|(one, other)| (stored[one], known[other])).collect()
+}
+
+/// A text for each item, which is equal for items that differ only in the fields of one side.
+fn common_keys(stored: &[Value], known: &[Value]) -> [Vec<String>; 2] {
+    let [stored_names, known_names] = [stored, known].map(|items| {
         let mut names = BTreeSet::new();
-        items.iter().for_each(|item| collect_names(&value(item.get()), &mut names));
+        items.iter().for_each(|item| collect_names(item, &mut names));
         names
     });
     let common = &stored_names & &known_names;
-    let [stored, known] = [stored, known].map(|mut items| {
-        items.sort_by_cached_key(|item| normalize(project(value(item.get()), &common)));
-        items
-    });
-    Some(pair(&stored, &known)).filter(|sorted| all_agree(sorted)).unwrap_or(in_order)
+    [stored, known]
+        .map(|items| items.iter().map(|item| normalize(project(item, &common))).collect())
 }
 
 fn collect_names(value: &Value, names: &mut BTreeSet<String>) {
@@ -44,24 +56,28 @@ fn collect_names(value: &Value, names: &mut BTreeSet<String>) {
 }
 
 /// The value with only these fields, at any depth.
-fn project(value: Value, names: &BTreeSet<String>) -> Value {
+fn project(value: &Value, names: &BTreeSet<String>) -> Value {
     match value {
         Value::Object(fields) => {
-            let fields = fields.into_iter().filter(|(name, _)| names.contains(name));
-            fields.map(|(name, value)| (name, project(value, names))).collect()
+            let fields = fields.iter().filter(|(name, _)| names.contains(*name));
+            fields.map(|(name, value)| (name.clone(), project(value, names))).collect()
         }
-        Value::Array(items) => items.into_iter().map(|item| project(item, names)).collect(),
-        other => other,
+        Value::Array(items) => items.iter().map(|item| project(item, names)).collect(),
+        // A type may read 1 and write 1.0.
+        Value::Number(number) => number.to_string().trim_end_matches(".0").into(),
+        other => other.clone(),
     }
 }
 
-/// Whether the fields that both values have are equal, apart from the order of arrays.
-pub(super) fn agree(stored: &Value, known: &Value) -> bool {
+/// Whether the fields that both values have are equal.
+fn agree(stored: &Value, known: &Value) -> bool {
     match (stored, known) {
         (Value::Object(stored), Value::Object(known)) => known
             .iter()
             .all(|(name, known)| stored.get(name).is_none_or(|stored| agree(stored, known))),
-        (Value::Array(stored), Value::Array(known)) => stored.len() == known.len(),
+        (Value::Array(stored), Value::Array(known)) => {
+            stored.len() == known.len() && stored.iter().zip(known).all(|(a, b)| agree(a, b))
+        }
         _ => stored == known,
     }
 }

@@ -16,7 +16,9 @@
 //! 1. **A field that the type reads, but does not write, is dropped.** That is an alias, or a field
 //!    that the program is migrating away from.
 //! 2. **The fields of an enum's variant are dropped with that variant.** The newer version may be
-//!    unable to decode another variant that has them.
+//!    unable to decode another variant that has them. One change of variant looks like a change of
+//!    a struct's field: that of an adjacently tagged enum in a flattened field or an untagged enum,
+//!    if both variants have the same known fields.
 //! 3. **An item of a list keeps its fields only if it is unchanged.** A changed item may as well be
 //!    a new one, which must not inherit the fields of another. So the merge fails if an item with
 //!    unknown fields disappears while another item appears.
@@ -31,8 +33,11 @@ use serde_core::de::DeserializeOwned;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use self::compare::{agree, normalize, pair_items, value};
+use self::compare::{normalize, pair_items, value};
 use self::probe::{Object, Reencode, TypeProbe};
+
+/// Limits the search among items that differ only in the order of their nested lists.
+const MAX_SEARCH: usize = 1000;
 
 type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
@@ -139,27 +144,26 @@ fn find_fields<'a>(probe: &mut TypeProbe, place: Place<'a>) -> Found<'a> {
 fn find_in_object<'a>(probe: &mut TypeProbe, place: Place<'a>) -> Found<'a> {
     let object = |json: &'a RawValue| Object { json, fields: parse(json), depth: place.depth };
     let (known, new) = (object(place.known), object(place.new));
+    let stored: Fields = parse(place.stored);
 
-    let found =
-        parse::<Fields>(place.stored).into_iter().try_fold(Vec::new(), |mut kept, field| {
-            let (name, stored) = field;
-            match (known.fields.get(&name), new.fields.get(&name)) {
-                (None, None) if probe.ignores(&known, &[&name])? => {
-                    kept.push(KeptField { object: place.new, name, value: stored });
-                }
-                (Some(known), Some(new)) => {
-                    let inner = Place { stored, known, new, depth: place.depth + 1 };
-                    kept.extend(find_fields(probe, inner)?);
-                }
-                _ => {}
+    let found = stored.iter().try_fold(Vec::new(), |mut kept, (name, &stored)| {
+        match (known.fields.get(name), new.fields.get(name)) {
+            (None, None) if probe.ignores(&known, &[name])? => {
+                kept.push(KeptField { object: place.new, name: name.clone(), value: stored });
             }
-            Ok(kept)
-        });
+            (Some(known), Some(new)) => {
+                let inner = Place { stored, known, new, depth: place.depth + 1 };
+                kept.extend(find_fields(probe, inner)?);
+            }
+            _ => {}
+        }
+        Ok(kept)
+    });
 
     // Rule 2 comes last, because most objects have nothing to keep and so need no probe. A list
     // in a replaced variant is no reason to fail either.
     let is_at_stake = !found.as_ref().is_ok_and(Vec::is_empty);
-    if is_at_stake && probe.is_other_variant(&known, &new)? {
+    if is_at_stake && probe.is_other_variant(&stored, &known, &new)? {
         return Ok(Vec::new());
     }
     found
@@ -167,23 +171,21 @@ fn find_in_object<'a>(probe: &mut TypeProbe, place: Place<'a>) -> Found<'a> {
 
 fn find_in_array<'a>(probe: &mut TypeProbe, place: Place<'a>) -> Found<'a> {
     let depth = place.depth + 1;
-    let old_items = pair_items(parse(place.stored), parse(place.known));
+    let old_items = pair_items(&parse::<Vec<_>>(place.stored), &parse::<Vec<_>>(place.known));
     let new_items: Vec<&RawValue> = parse(place.new);
 
-    // An item that the type does not write as it was stored counts as edited.
-    let keys = Vec::from_iter(old_items.iter().map(|(stored, known)| {
-        let known = value(known.get());
-        agree(&value(stored.get()), &known).then(|| normalize(known))
-    }));
+    // Items with the same key may still differ in the order of a nested list.
+    let key = |item: &RawValue| normalize(value(item.get()));
+    let keys = Vec::from_iter(old_items.iter().map(|(_, known)| key(known)));
     let mut unused = BTreeMap::<_, VecDeque<_>>::new();
     for (key, item) in keys.iter().zip(&old_items) {
         unused.entry(key.clone()).or_default().push_back(*item);
     }
-    let mut matches = Vec::from_iter(
-        new_items
-            .iter()
-            .map(|item| unused.get_mut(&Some(normalize(value(item.get()))))?.pop_front()),
-    );
+    let mut matches = Vec::from_iter(new_items.iter().map(|item| {
+        let equal = unused.get_mut(&key(item))?;
+        let same = equal.iter().take(MAX_SEARCH).position(|(_, known)| known.get() == item.get());
+        equal.remove(same.unwrap_or(0))
+    }));
 
     // Rule 3. Of several equal items, any one may be the edited one.
     if matches.iter().any(Option::is_none) {
@@ -195,7 +197,9 @@ fn find_in_array<'a>(probe: &mut TypeProbe, place: Place<'a>) -> Found<'a> {
             let Some(lost) = lost.into_iter().next() else { continue };
 
             // In a tuple, the position identifies an item.
-            if old_items.len() != new_items.len() || !probe.is_tuple(place.new, new_items[0])? {
+            if old_items.len() != new_items.len()
+                || !probe.is_tuple(place.new, &new_items, depth)?
+            {
                 return Err(MergeError::EditedItem(lost.name));
             }
             matches = old_items.iter().copied().map(Some).collect();
