@@ -158,6 +158,7 @@ mod manager_client;
 mod nodes;
 pub mod recovery;
 pub mod routing;
+mod sequence;
 #[cfg(feature = "properties")]
 pub mod settings;
 pub mod shards;

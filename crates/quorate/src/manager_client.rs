@@ -3,7 +3,7 @@
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_client::{Client, ClientError};
@@ -18,6 +18,7 @@ use quorate_types::ErrorCode;
 
 use crate::box_future::BoxFuture;
 use crate::client_options::ConfiguredClient;
+use crate::sequence::next_sequence;
 
 /// A client of the manager `M` in a cluster's controllers. Clones share their connections.
 ///
@@ -168,10 +169,7 @@ impl CallInFlight {
         let idle = IDLE_IDS.lock().pop().filter(|(owner, _)| *owner == process);
         let mut id = idle.map_or_else(new_id, |(_, id)| id);
 
-        // The clones of a virtual machine share even the process id. With the time as their
-        // sequence numbers, their equal requests still differ.
-        let nanos = UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
-        id.sequence = (id.sequence + 1).max(i64::try_from(nanos).unwrap_or(0));
+        id.sequence = next_sequence(id.sequence);
         CallInFlight { process, id }
     }
 }
@@ -206,7 +204,8 @@ impl<M> fmt::Debug for ManagerClient<M> {
 #[non_exhaustive]
 pub enum ManagerCallError {
     /// The manager or its controller has refused the request, or the request could not be encoded.
-    /// The call has changed nothing, and none of its attempts will.
+    /// The call has changed nothing, and none of its attempts will. Only a denied permission says
+    /// nothing about an attempt that a former leader has accepted.
     #[error("{0}")]
     Refused(ApiError),
     /// The request has taken effect, but its response was lost, and the manager has not given the

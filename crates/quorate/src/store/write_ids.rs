@@ -4,6 +4,7 @@ use quorate_runtime::{Clock, os_random_bytes};
 use quorate_types::{Uuid, WallTime};
 
 use super::WriteId;
+use crate::sequence::next_sequence;
 
 /// The ids of one writer, which has one write in flight at a time.
 ///
@@ -36,7 +37,7 @@ impl WriteIds {
             *self = WriteIds::new();
         }
 
-        self.last.sequence += 1;
+        self.last.sequence = next_sequence(self.last.sequence.cast_signed()).cast_unsigned();
         self.last.time = self.last.time.max(self.clock.now().wall);
         self.last
     }
