@@ -243,8 +243,8 @@ impl Entry {
     }
 }
 
-/// The spelling with which authorizers compare a client's address, such as `0:0:0:0:0:0:0:1` for
-/// `::1`. `None` if no client can match the text.
+/// The only spelling of an address that brokers before Kafka 4.4.1 match, such as `0:0:0:0:0:0:0:1`
+/// for `::1`. `None` if no client can match the text.
 fn canonical_host(text: &str) -> Option<String> {
     if text == "*" || CidrRange::parse(text).is_some() {
         return Some(text.to_owned());

@@ -202,7 +202,7 @@ fn networks_are_enforced_and_accepted_as_in_kafka() {
 /// Kafka's result depends on the network interfaces of the machine.
 #[test]
 fn a_denial_for_one_interface_applies_to_all_interfaces() {
-    for host in ["fe80::%eth0/64", "[fe80::%eth0]/64", "fe80:0:0:0:0:0:0:1%2"] {
+    for host in ["fe80::%eth0/64", "[fe80::%eth0]/64"] {
         assert_eq!(matched_clients(host, AclPermission::DENY), "-----x", "{host}");
         assert_eq!(matched_clients(host, AclPermission::ALLOW), "------", "{host}");
     }

@@ -428,6 +428,21 @@ fn a_forwarded_request_is_authorized_for_the_clients_host() {
 }
 
 #[test]
+fn a_denial_for_a_shortened_ipv6_address_applies() {
+    let (mut cluster, active) = cluster_with_authorizer(1);
+    let acls = vec![acl("User:alice", "*", ALTER, 3), acl("User:alice", "::1", ALTER, 2)];
+    create_acls(&mut cluster, active, acls);
+
+    let request = Request::from(UnregisterBrokerRequest::default());
+    let client_host_address = Bytes::copy_from_slice(&std::net::Ipv6Addr::LOCALHOST.octets());
+    let sent = EnvelopeRequest { client_host_address, ..envelope("alice", HOST, &request) };
+    let Some(Response::Envelope(response)) = cluster.call(active, &sent.into()) else { panic!() };
+    let inner = response.response_data.unwrap();
+    let response = decode(request.key(), newest_version(&request), 5, &inner);
+    assert_eq!(error_codes(&response), [ErrorCode::ClusterAuthorizationFailed]);
+}
+
+#[test]
 fn an_envelope_needs_permission_for_cluster_actions() {
     let (mut cluster, active) = cluster_that_allows(Some(ALTER));
     let request = envelope("admin", HOST, &create_topics_request(&["orders"]));

@@ -36,7 +36,7 @@ impl CidrRange {
 
     /// Whether the network contains the address. `false` if `host` is not an address.
     pub fn contains(self, host: &str) -> bool {
-        host.parse::<IpAddr>().is_ok_and(|address| self.0.contains(&address))
+        host.parse::<IpAddr>().is_ok_and(|address| self.0.contains(&address.to_canonical()))
     }
 }
 

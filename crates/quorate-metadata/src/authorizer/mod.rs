@@ -19,6 +19,7 @@
 //! assert!(!may_read("alice"));
 //! ```
 
+mod acl_host;
 mod cidr_range;
 mod client_authorizer;
 mod node_permissions;

@@ -3,6 +3,7 @@
 //! An ACL applies if it is for the principal or `User:*`, for the host, its network or `*`, and for
 //! the resource: its literal name, `*`, or a prefix of its name. `*` does not cover names that
 //! begin with `*` themselves. A stored network applies at every metadata.version, as in Kafka 4.4.
+//! Hosts are compared as addresses; see `acl_host.rs`.
 //!
 //! 1. An ACL that denies the operation, or all operations, denies it.
 //! 2. Otherwise an ACL that allows the operation, or all operations, allows it. READ, WRITE, DELETE
@@ -16,7 +17,7 @@
 
 use std::iter;
 
-use super::cidr_range::CidrRange;
+use super::acl_host::{host_covers, without_interface_and_brackets};
 use super::node_permissions::is_reserved_resource;
 use super::plugin::{Action, AuthorizationResult, Authorizer};
 use crate::{Acl, AclOperation, AclPermission, Acls, MetadataImage, PatternType};
@@ -87,24 +88,16 @@ fn matching_permission(acl: &Acl, action: Action<'_>) -> Option<AclPermission> {
 }
 
 fn matches_host(acl: &Acl, client: &str) -> bool {
-    let covers_client = |host: &str| {
-        host == client || CidrRange::parse(host).is_some_and(|network| network.contains(client))
-    };
-    if *acl.host == *WILDCARD || covers_client(&acl.host) {
+    if *acl.host == *WILDCARD || host_covers(&acl.host, client) {
         return true;
     }
 
-    // Kafka can match an IPv6 host that names an interface, such as `fe80::%eth0/64`. Interfaces
-    // are unknown here, so such a denial applies to all interfaces, rather than to none.
-    match acl.host.split_once('%') {
-        Some((address, scope))
-            if acl.permission == AclPermission::DENY && address.contains(':') =>
-        {
-            let after_scope = scope.trim_start_matches(|character| !matches!(character, ']' | '/'));
-            covers_client(&format!("{address}{after_scope}"))
-        }
-        _ => false,
-    }
+    // Kafka can match a network that names an interface, such as `fe80::%eth0/64`, and never
+    // matches `[::1]`. A denial that applied to nobody would leave the access open.
+    acl.permission == AclPermission::DENY
+        && acl.host.contains(':')
+        && acl.host.contains(['%', '['])
+        && host_covers(&without_interface_and_brackets(&acl.host), client)
 }
 
 /// Whether permission for `allowed` includes `wanted`.

@@ -90,13 +90,34 @@ fn a_permission_counts_before_its_topic_exists_and_ends_when_its_acl_is_replaced
 }
 
 #[test]
-fn a_network_covers_its_addresses_and_an_interface_is_ignored_only_in_a_denial() {
+fn the_host_of_an_acl_is_compared_as_an_address() {
     for (host, address, allows, denies) in [
+        ("::1", "0:0:0:0:0:0:0:1", true, true),
+        ("0:0:0:0:0:0:0:1", "::1", true, true),
+        ("2001:0DB8::00001", "2001:db8:0:0:0:0:0:1", true, true),
+        ("::ffff:10.0.0.1", "10.0.0.1", true, true),
+        ("::FFFF:a00:1", "10.0.0.1", true, true),
+        ("::ffff:010.0.0.1", "10.0.0.1", true, true),
+        ("10.0.0.1", "::ffff:10.0.0.1", true, true),
+        ("010.000.000.0001", "10.0.0.1", true, true),
+        ("fe80::1%eth0", "fe80:0:0:0:0:0:0:1", true, true),
+        ("fe80:0:0:0:0:0:0:1%2", "fe80:0:0:0:0:0:0:1", true, true),
+        ("10.0.0.0/8", "::ffff:10.0.0.1", true, true),
         ("10.0.0.0/8", "10.0.0.1", true, true),
         ("10.0.0.0/8", "11.0.0.1", false, false),
-        ("fe80:0:0:0:0:0:0:1%eth0", "fe80:0:0:0:0:0:0:1", false, true),
+        // Kafka takes these for no address, or may match them by the interface.
+        ("[::1]", "0:0:0:0:0:0:0:1", false, true),
+        ("[fe80::1%eth0]", "fe80:0:0:0:0:0:0:1", false, true),
         ("fe80::%eth0/64", "fe80:0:0:0:0:0:0:1", false, true),
+        // These are other addresses, or none.
+        ("::1", "127.0.0.1", false, false),
+        ("::10.0.0.1", "10.0.0.1", false, false),
+        ("010.0.0.1", "8.0.0.1", false, false),
+        ("10.1", "10.0.0.1", false, false),
+        ("+10.0.0.1", "10.0.0.1", false, false),
         ("10.0.0.1%eth0", "10.0.0.1", false, false),
+        ("localhost", "127.0.0.1", false, false),
+        ("localhost", "", false, false),
     ] {
         let may_write = |acls: &[Acl]| {
             client(&image_with(acls), address).allows_topic(AclOperation::WRITE, "a")
