@@ -1,12 +1,17 @@
 //! Permissions on the resources that a request names.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use quorate_controller::__private::{
     DescribeClusterContext, DescribeConfigsContext, denied_cluster_operation, describe_cluster,
     describe_configs,
 };
 use quorate_controller::Plugins;
-use quorate_metadata::AclOperation;
-use quorate_metadata::authorizer::{AuthorizerConfig, ClientAuthorizer, Principal};
+use quorate_metadata::authorizer::{
+    Action, AuthorizationResult, Authorizer, AuthorizerConfig, ClientAuthorizer, Principal,
+};
+use quorate_metadata::{AclOperation, MetadataImage, ResourceType};
 use quorate_protocol::messages::alter_configs::AlterConfigsResource as LegacyResource;
 use quorate_protocol::messages::create_acls::AclCreation;
 use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
@@ -451,4 +456,32 @@ fn an_admitted_request_is_denied_if_its_id_now_has_the_other_role() {
         cluster.as_user("alice", |cluster| cluster.send_heartbeat(heartbeat));
         assert_eq!(cluster.is_fenced(1), is_fenced, "{topic}");
     }
+}
+
+/// Allows everything on topics, and counts those decisions.
+struct CountingAuthorizer(Arc<AtomicUsize>);
+
+impl Authorizer for CountingAuthorizer {
+    fn authorize(&self, action: &Action<'_>, _: &MetadataImage) -> AuthorizationResult {
+        if action.resource_type != ResourceType::TOPIC {
+            return AuthorizationResult::Denied;
+        }
+        self.0.fetch_add(1, Ordering::Relaxed);
+        AuthorizationResult::Allowed
+    }
+}
+
+#[test]
+fn no_permission_is_checked_once_a_request_has_too_many_partitions() {
+    let count = Arc::new(AtomicUsize::new(0));
+    let mut cluster = TestController::with_config(|config| {
+        config.plugins = Plugins::default().with_authorizer(CountingAuthorizer(count.clone()));
+    });
+
+    let names: Vec<_> = (0..99_000).map(|number| format!("t-{number}")).collect();
+    let names: Vec<_> = names.iter().map(String::as_str).collect();
+    let results = create_topics_as_alice(&mut cluster, &names);
+    assert_eq!(results.len(), names.len());
+    assert!(results.iter().all(|result| result.error_code == ErrorCode::PolicyViolation));
+    assert_eq!(count.load(Ordering::Relaxed), 10_001);
 }

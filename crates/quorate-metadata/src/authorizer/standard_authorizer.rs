@@ -43,25 +43,21 @@ pub(super) fn authorize(acls: &Acls, action: Action<'_>) -> AuthorizationResult 
     let Action { principal, resource_type, resource_name: name, .. } = action;
 
     let any = (!name.starts_with(WILDCARD)).then_some(WILDCARD);
-    let literals = iter::once(name).chain(any).map(|name| (PatternType::LITERAL, name));
-    let prefixes =
-        acls.matching_prefixes(resource_type, name).map(|prefix| (PatternType::PREFIXED, prefix));
+    let literals = iter::once(name).chain(any);
+    let literals =
+        literals.filter_map(|name| acls.pattern(resource_type, PatternType::LITERAL, name));
 
     let is_reserved = is_reserved_resource(resource_type, name);
 
     // A denial wins, so the search goes on after an ACL that allows.
     let mut is_allowed = false;
     let mut has_acls = false;
-    for (pattern_type, name) in literals.chain(prefixes) {
-        // Most patterns have no ACL, and one request can need 100,000 checks.
-        if acls.for_pattern(resource_type, pattern_type, name).next().is_none() {
-            continue;
-        }
+    for (name, pattern) in literals.chain(acls.prefix_patterns(resource_type, name)) {
         has_acls = true;
 
         let can_allow = !is_reserved || is_reserved_resource(resource_type, name);
         for principal in [principal, WILDCARD_PRINCIPAL] {
-            for acl in acls.for_principal(resource_type, pattern_type, name, principal) {
+            for acl in pattern.for_principal(principal) {
                 match matching_permission(acl, action) {
                     Some(AclPermission::ALLOW) => is_allowed |= can_allow,
                     Some(_) => return AuthorizationResult::Denied,

@@ -1,13 +1,12 @@
 //! An index of the access control entries by resource and principal.
 //!
-//! The index is one ordered set, sorted by resource type, pattern type, resource name, principal
-//! and the other fields. Queries are ranges:
+//! A pattern is a resource type, a pattern type and a name. One request can need 100,000 checks, so
+//! a check finds its patterns by comparing only names, and then searches only their entries.
 //!
-//! - all entries of a pattern, or those for a principal;
-//! - the prefix patterns of a name, from the longest to the shortest. The last pattern before the
-//!   name in this order is either a prefix of the name, or shares a beginning with the name that
-//!   bounds the length of any matching prefix. So there are at most two steps for each letter of
-//!   the name, for any number of entries.
+//! The prefix patterns of a name are found from the longest to the shortest. The last pattern
+//! before the name is either a prefix of the name, or shares a beginning with the name that bounds
+//! the length of any matching prefix. So there is at most one step for each letter of the name, for
+//! any number of entries.
 //!
 //! The entries of quorate's own permissions are also indexed by their principal, because a fetch
 //! need not name a worker.
@@ -24,29 +23,25 @@ use quorate_types::Uuid;
 use super::acls::{Acl, AclId, AclOperation, AclPermission, Acls, PatternType, ResourceType};
 use crate::authorizer::is_reserved_resource;
 
-/// The entries in order.
+/// The entries by their pattern. No inner map or set is empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct AclIndex {
-    entries: OrdSet<AclEntry>,
-    /// The entries of quorate's own permissions, by their principal. No set is empty.
-    reserved_entries: OrdMap<Arc<str>, OrdSet<AclEntry>>,
+    patterns: OrdMap<(ResourceType, PatternType), OrdMap<Arc<str>, AclSet>>,
+    /// The entries of quorate's own permissions, by their principal.
+    reserved_entries: OrdMap<Arc<str>, AclSet>,
 }
 
-/// One entry.
+/// Entries in the order of their principals.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct AclSet(OrdSet<AclEntry>);
+
+/// One entry. It is a single pointer, because even the smallest set has room for 16 entries.
 #[derive(Debug, Clone)]
-struct AclEntry {
-    acl: Arc<Acl>,
-    id: AclId,
-}
+struct AclEntry(Arc<(AclId, Arc<Acl>)>);
 
-/// A position in the order: at an entry, or before or after entries.
+/// A position in a set: at an entry, or before entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct AclPosition<'a> {
-    resource_type: ResourceType,
-    pattern_type: PatternType,
-    name: &'a str,
-    /// Whether the position is after all entries with that name.
-    is_after_name: bool,
     principal: &'a str,
     host: &'a str,
     operation: AclOperation,
@@ -55,18 +50,9 @@ struct AclPosition<'a> {
 }
 
 impl<'a> AclPosition<'a> {
-    /// The position before all entries of a pattern for a principal.
-    fn before(
-        resource_type: ResourceType,
-        pattern_type: PatternType,
-        name: &'a str,
-        principal: &'a str,
-    ) -> AclPosition<'a> {
+    /// The position before all entries for a principal.
+    fn before(principal: &'a str) -> AclPosition<'a> {
         AclPosition {
-            resource_type,
-            pattern_type,
-            name,
-            is_after_name: false,
             principal,
             host: "",
             operation: AclOperation(i8::MIN),
@@ -75,25 +61,9 @@ impl<'a> AclPosition<'a> {
         }
     }
 
-    /// The position after all entries of a pattern.
-    fn after(
-        resource_type: ResourceType,
-        pattern_type: PatternType,
-        name: &'a str,
-    ) -> AclPosition<'a> {
-        AclPosition {
-            is_after_name: true,
-            ..AclPosition::before(resource_type, pattern_type, name, "")
-        }
-    }
-
     /// The position before all entries with the same content as `acl`.
     fn of(acl: &'a Acl) -> AclPosition<'a> {
         AclPosition {
-            resource_type: acl.resource_type,
-            pattern_type: acl.pattern_type,
-            name: &acl.resource_name,
-            is_after_name: false,
             principal: &acl.principal,
             host: &acl.host,
             operation: acl.operation,
@@ -110,7 +80,8 @@ trait HasAclPosition {
 
 impl HasAclPosition for AclEntry {
     fn position(&self) -> AclPosition<'_> {
-        AclPosition { id: self.id, ..AclPosition::of(&self.acl) }
+        let (id, acl) = self.get();
+        AclPosition { id, ..AclPosition::of(acl) }
     }
 }
 
@@ -166,40 +137,56 @@ impl Ord for AclEntry {
     }
 }
 
+impl AclEntry {
+    fn get(&self) -> (AclId, &Acl) {
+        (self.0.0, &self.0.1)
+    }
+}
+
+impl AclSet {
+    /// The entries with exactly that principal.
+    pub(crate) fn for_principal<'a>(&'a self, principal: &'a str) -> impl Iterator<Item = &'a Acl> {
+        let acls = self.iter_from(AclPosition::before(principal)).map(|(_, acl)| acl);
+        acls.take_while(move |acl| *acl.principal == *principal)
+    }
+
+    fn iter_from(&self, place: AclPosition<'_>) -> impl Iterator<Item = (AclId, &Acl)> {
+        let range: (Bound<&dyn HasAclPosition>, Bound<&dyn HasAclPosition>) =
+            (Bound::Included(&place), Bound::Unbounded);
+        self.0.range::<_, dyn HasAclPosition>(range).map(AclEntry::get)
+    }
+}
+
 impl AclIndex {
     pub(super) fn insert(&mut self, id: AclId, acl: Arc<Acl>) {
-        let entry = AclEntry { acl, id };
-        if is_reserved_resource(entry.acl.resource_type, &entry.acl.resource_name) {
-            self.reserved_entries
-                .entry(entry.acl.principal.clone())
-                .or_default()
-                .insert(entry.clone());
+        let entry = AclEntry(Arc::new((id, acl.clone())));
+        if is_reserved_resource(acl.resource_type, &acl.resource_name) {
+            self.reserved_entries.entry(acl.principal.clone()).or_default().0.insert(entry.clone());
         }
-        self.entries.insert(entry);
+        let names = self.patterns.entry((acl.resource_type, acl.pattern_type)).or_default();
+        names.entry(acl.resource_name.clone()).or_default().0.insert(entry);
     }
 
     pub(super) fn remove(&mut self, id: AclId, acl: Arc<Acl>) {
-        let entry = AclEntry { acl, id };
-        self.entries.remove(&entry);
+        let entry = AclEntry(Arc::new((id, acl.clone())));
+        remove_entry(&mut self.reserved_entries, &acl.principal, &entry);
 
-        if let Some(entries) = self.reserved_entries.get_mut(&*entry.acl.principal) {
-            entries.remove(&entry);
-            if entries.is_empty() {
-                self.reserved_entries.remove(&*entry.acl.principal);
+        let types = (acl.resource_type, acl.pattern_type);
+        if let Some(names) = self.patterns.get_mut(&types) {
+            remove_entry(names, &acl.resource_name, &entry);
+            if names.is_empty() {
+                self.patterns.remove(&types);
             }
         }
     }
+}
 
-    fn iter_from(&self, place: AclPosition<'_>) -> impl Iterator<Item = &AclEntry> {
-        let range: (Bound<&dyn HasAclPosition>, Bound<&dyn HasAclPosition>) =
-            (Bound::Included(&place), Bound::Unbounded);
-        self.entries.range::<_, dyn HasAclPosition>(range)
-    }
-
-    fn last_before(&self, place: AclPosition<'_>) -> Option<&AclEntry> {
-        let range: (Bound<&dyn HasAclPosition>, Bound<&dyn HasAclPosition>) =
-            (Bound::Unbounded, Bound::Excluded(&place));
-        self.entries.range::<_, dyn HasAclPosition>(range).next_back()
+fn remove_entry(sets: &mut OrdMap<Arc<str>, AclSet>, key: &str, entry: &AclEntry) {
+    if let Some(AclSet(entries)) = sets.get_mut(key) {
+        entries.remove(entry);
+        if entries.is_empty() {
+            sets.remove(key);
+        }
     }
 }
 
@@ -207,8 +194,9 @@ impl AclIndex {
 impl Acls {
     /// The id of an entry with the same content.
     pub fn find(&self, acl: &Acl) -> Option<AclId> {
-        let first = self.index.iter_from(AclPosition::of(acl)).next()?;
-        (*first.acl == *acl).then_some(first.id)
+        let (_, entries) = self.pattern(acl.resource_type, acl.pattern_type, &acl.resource_name)?;
+        let (id, first) = entries.iter_from(AclPosition::of(acl)).next()?;
+        (first == acl).then_some(id)
     }
 
     /// The entries of a pattern.
@@ -218,29 +206,25 @@ impl Acls {
         pattern_type: PatternType,
         name: &'a str,
     ) -> impl Iterator<Item = (AclId, &'a Acl)> {
-        self.index
-            .iter_from(AclPosition::before(resource_type, pattern_type, name, ""))
-            .map(|entry| (entry.id, &*entry.acl))
-            .take_while(move |(_, acl)| acl.has_pattern(resource_type, pattern_type, name))
+        let pattern = self.pattern(resource_type, pattern_type, name);
+        pattern.into_iter().flat_map(|(_, entries)| &entries.0).map(AclEntry::get)
     }
 
-    /// The entries of a pattern for exactly that principal.
-    pub(crate) fn for_principal<'a>(
-        &'a self,
+    /// The name and the entries of a pattern, if it has any.
+    pub(crate) fn pattern(
+        &self,
         resource_type: ResourceType,
         pattern_type: PatternType,
-        name: &'a str,
-        principal: &'a str,
-    ) -> impl Iterator<Item = &'a Acl> {
-        let place = AclPosition::before(resource_type, pattern_type, name, principal);
-        self.index.iter_from(place).map(|entry| &*entry.acl).take_while(move |acl| {
-            acl.has_pattern(resource_type, pattern_type, name) && *acl.principal == *principal
-        })
+        name: &str,
+    ) -> Option<(&str, &AclSet)> {
+        let names = self.index.patterns.get(&(resource_type, pattern_type))?;
+        names.get_key_value(name).map(|(name, entries)| (&**name, entries))
     }
 
     /// The entries of quorate's own permissions with exactly that principal.
     pub(crate) fn reserved_for_principal(&self, principal: &str) -> impl Iterator<Item = &Acl> {
-        self.index.reserved_entries.get(principal).into_iter().flatten().map(|entry| &*entry.acl)
+        let entries = self.index.reserved_entries.get(principal);
+        entries.into_iter().flat_map(|entries| &entries.0).map(|entry| entry.get().1)
     }
 
     /// The resource names of the `PREFIXED` ACLs that match `name`, from the longest to the
@@ -250,25 +234,27 @@ impl Acls {
         resource_type: ResourceType,
         name: &'a str,
     ) -> impl Iterator<Item = &'a str> {
-        let before = move |end| AclPosition::before(resource_type, PatternType::PREFIXED, end, "");
-        let mut end = Some(AclPosition::after(resource_type, PatternType::PREFIXED, name));
+        self.prefix_patterns(resource_type, name).map(|(prefix, _)| prefix)
+    }
+
+    /// The [matching prefixes](Self::matching_prefixes), each with its entries.
+    pub(crate) fn prefix_patterns<'a>(
+        &'a self,
+        resource_type: ResourceType,
+        name: &'a str,
+    ) -> impl Iterator<Item = (&'a str, &'a AclSet)> {
+        let prefixes = self.index.patterns.get(&(resource_type, PatternType::PREFIXED));
+        let mut longest = Some(name);
 
         iter::from_fn(move || {
             loop {
-                let last = self.index.last_before(end.take()?)?;
-                let pattern: &'a str = &last.acl.resource_name;
-                if (last.acl.resource_type, last.acl.pattern_type)
-                    != (resource_type, PatternType::PREFIXED)
-                {
-                    return None;
+                let (last, entries) = prefixes?.get_prev(longest.take()?)?;
+                let shared = common_prefix(last, name);
+                if shared.len() == last.len() {
+                    longest = shared.char_indices().next_back().map(|(at, _)| &shared[..at]);
+                    return Some((shared, entries));
                 }
-
-                let shared = common_prefix(pattern, name);
-                if shared == pattern {
-                    end = Some(before(shared));
-                    return Some(shared);
-                }
-                end = Some(AclPosition::after(resource_type, PatternType::PREFIXED, shared));
+                longest = Some(shared);
             }
         })
     }

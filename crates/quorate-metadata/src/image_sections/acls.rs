@@ -130,20 +130,6 @@ pub struct Acl {
     pub permission: AclPermission,
 }
 
-impl Acl {
-    /// Whether the entry belongs to that pattern.
-    pub(super) fn has_pattern(
-        &self,
-        resource_type: ResourceType,
-        pattern_type: PatternType,
-        name: &str,
-    ) -> bool {
-        self.resource_type == resource_type
-            && self.pattern_type == pattern_type
-            && *self.resource_name == *name
-    }
-}
-
 /// All access control entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Acls {

@@ -114,23 +114,34 @@ fn check_request(
 ) -> Result<RequestSteps<CreatableTopicResult, PassState>, ApiError> {
     let UniqueAndDuplicates { unique: names, duplicates } =
         request.topics.iter().map(|topic| topic.name.as_str()).collect();
-    let unauthorized = unauthorized_topics(&names, authorizer);
-    let is_wanted = |(_, topic): &(usize, &CreatableTopic)| {
-        let name = topic.name.as_str();
-        names.contains(name) && name != METADATA_TOPIC && !unauthorized.contains(name)
-    };
-    let (positions, wanted): (Vec<_>, Vec<_>) =
-        request.topics.iter().enumerate().filter(is_wanted).unzip();
+    let can_create_all = authorizer.allows_cluster(AclOperation::CREATE);
 
-    let partitions = count_partitions(controller, &wanted);
-    if partitions > i64::from(MAX_NEW_PARTITIONS) {
-        let message = "Excessively large number of partitions per request.";
-        return Err(ApiError::new(ErrorCode::PolicyViolation, message));
+    let mut positions = Vec::new();
+    let mut unauthorized = BTreeSet::new();
+    let mut partitions = 0;
+    for (position, topic) in request.topics.iter().enumerate() {
+        let name = topic.name.as_str();
+        if name == METADATA_TOPIC || duplicates.contains(name) {
+            continue;
+        }
+        if !can_create_all && !authorizer.allows_topic(AclOperation::CREATE, name) {
+            unauthorized.insert(name);
+            continue;
+        }
+
+        // All this happens in one round, so the rest of a huge request is not looked at.
+        partitions += count_partitions(controller, topic);
+        if partitions > i64::from(MAX_NEW_PARTITIONS) {
+            let message = "Excessively large number of partitions per request.";
+            return Err(ApiError::new(ErrorCode::PolicyViolation, message));
+        }
+        positions.push(position);
     }
 
     // A topic with a configuration may also have a record that clears its ELRs.
+    let wanted = positions.iter().map(|position| &request.topics[*position]);
     let other_records =
-        wanted.iter().map(|topic| 1 + topic.configs.len() + usize::from(!topic.configs.is_empty()));
+        wanted.map(|topic| 1 + topic.configs.len() + usize::from(!topic.configs.is_empty()));
     let max_records = usize::try_from(partitions).unwrap_or(0) + other_records.sum::<usize>();
 
     let duplicate = ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name.");
@@ -165,19 +176,6 @@ pub(crate) fn create_topics_error_response(
     CreateTopicsResponse { topics, ..Default::default() }
 }
 
-/// The topics that the client may not create.
-fn unauthorized_topics<'a>(
-    names: &BTreeSet<&'a str>,
-    authorizer: &ClientAuthorizer<'_>,
-) -> BTreeSet<&'a str> {
-    if authorizer.allows_cluster(AclOperation::CREATE) {
-        return BTreeSet::new();
-    }
-
-    let may_create = |name: &str| authorizer.allows_topic(AclOperation::CREATE, name);
-    names.iter().copied().filter(|name| *name != METADATA_TOPIC && !may_create(name)).collect()
-}
-
 /// The result for a client that may not see the configuration of the topic it created.
 fn hide_topic_configs(created: CreatableTopicResult) -> CreatableTopicResult {
     CreatableTopicResult {
@@ -188,13 +186,12 @@ fn hide_topic_configs(created: CreatableTopicResult) -> CreatableTopicResult {
     }
 }
 
-fn count_partitions(controller: &QuorumController, topics: &[&CreatableTopic]) -> i64 {
-    let of = |topic: &&CreatableTopic| match topic.num_partitions {
+fn count_partitions(controller: &QuorumController, topic: &CreatableTopic) -> i64 {
+    match topic.num_partitions {
         _ if !topic.assignments.is_empty() => topic.assignments.len() as i64,
         -1 => i64::from(controller.config().num_partitions),
         number => i64::from(number.max(0)),
-    };
-    topics.iter().map(of).sum()
+    }
 }
 
 fn create_topic(

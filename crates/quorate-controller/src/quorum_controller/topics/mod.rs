@@ -30,14 +30,12 @@ struct UniqueAndDuplicates<T> {
 
 impl<T: Ord + Clone> FromIterator<T> for UniqueAndDuplicates<T> {
     fn from_iter<I: IntoIterator<Item = T>>(items: I) -> UniqueAndDuplicates<T> {
-        let mut unique = BTreeSet::new();
-        let mut duplicates = BTreeSet::new();
-        for item in items {
-            if duplicates.contains(&item) || !unique.insert(item.clone()) {
-                unique.remove(&item);
-                duplicates.insert(item);
-            }
-        }
+        // Sorting once is much cheaper than inserting 100,000 items one by one.
+        let mut items = Vec::from_iter(items);
+        items.sort();
+        let repeated = items.array_windows().filter(|[one, next]| one == next);
+        let duplicates: BTreeSet<T> = repeated.map(|[one, _]| one.clone()).collect();
+        let unique = items.into_iter().filter(|item| !duplicates.contains(item)).collect();
         UniqueAndDuplicates { unique, duplicates }
     }
 }
