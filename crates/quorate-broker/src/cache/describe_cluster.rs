@@ -28,7 +28,7 @@ impl MetadataCache {
             return endpoint_type_error_response(client.api_version, request.endpoint_type);
         }
 
-        let view = ListenerView { image: self.image(), listener: client.listener };
+        let view = ListenerView::new(self.image(), client.listener);
         let brokers: Vec<DescribeClusterBroker> = view
             .brokers()
             .filter(|(broker, _)| !broker.fenced || request.include_fenced_brokers)

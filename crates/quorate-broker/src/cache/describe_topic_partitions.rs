@@ -45,7 +45,7 @@ impl MetadataCache {
         // A page has room for at least one partition, or a client would never get to the end.
         let limit = request.response_partition_limit.min(self.config.max_partitions_per_response);
         let mut page = TopicsPage {
-            view: ListenerView { image: self.image(), listener: client.listener },
+            view: ListenerView::new(self.image(), client.listener),
             client,
             remaining_partitions: usize::try_from(limit).unwrap_or(0).max(1),
             unknown_count: 0,

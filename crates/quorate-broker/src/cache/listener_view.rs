@@ -4,45 +4,50 @@ use quorate_metadata::{BrokerRegistration, MetadataImage, Partition, RegisteredL
 use quorate_types::{ErrorCode, NodeId};
 
 /// An image and the listener of a client.
-#[derive(Clone, Copy)]
 pub(super) struct ListenerView<'a> {
-    pub(super) image: &'a MetadataImage,
-    pub(super) listener: &'a str,
+    image: &'a MetadataImage,
+    /// The brokers with the listener, by id. A response can look up millions of replicas, which is
+    /// much faster here than among all the brokers and workers of the image.
+    brokers: Vec<(NodeId, &'a BrokerRegistration, &'a RegisteredListener)>,
 }
 
 impl<'a> ListenerView<'a> {
+    pub(super) fn new(image: &'a MetadataImage, listener: &str) -> ListenerView<'a> {
+        let brokers = image
+            .brokers()
+            .filter_map(|broker| Some((broker.id, broker, broker.endpoint(listener)?)));
+        ListenerView { image, brokers: brokers.collect() }
+    }
+
     /// The brokers that clients can connect to: they are unfenced and have the listener. Brokers in
     /// a controlled shutdown are included.
     pub(super) fn alive_brokers(
-        self,
+        &self,
     ) -> impl Iterator<Item = (&'a BrokerRegistration, &'a RegisteredListener)> {
         self.brokers().filter(|(broker, _)| !broker.fenced)
     }
 
     /// The brokers with the listener, fenced or not.
     pub(super) fn brokers(
-        self,
+        &self,
     ) -> impl Iterator<Item = (&'a BrokerRegistration, &'a RegisteredListener)> {
-        self.image
-            .brokers()
-            .filter_map(move |broker| Some((broker, broker.endpoint(self.listener)?)))
+        self.brokers.iter().map(|(_, broker, listener)| (*broker, *listener))
     }
 
     /// The leader, which may be fenced, or the reason why the response cannot name a leader.
-    pub(super) fn leader(self, partition: &Partition) -> Result<NodeId, LeaderError> {
-        let leader = partition
-            .leader
-            .and_then(|leader| self.image.broker(leader))
-            .ok_or(LeaderError::Unknown)?;
-        match leader.endpoint(self.listener) {
-            Some(_) => Ok(leader.id),
-            None => Err(LeaderError::WithoutListener),
+    pub(super) fn leader(&self, partition: &Partition) -> Result<NodeId, LeaderError> {
+        match partition.leader {
+            Some(leader) if self.broker(leader).is_some() => Ok(leader),
+            Some(leader) if self.image.broker(leader).is_some() => {
+                Err(LeaderError::WithoutListener)
+            }
+            _ => Err(LeaderError::Unknown),
         }
     }
 
     /// The offline replicas: the broker is unregistered or fenced, does not have the listener, or
     /// the replica's directory has failed.
-    pub(super) fn offline_replicas(self, partition: &Partition) -> Vec<i32> {
+    pub(super) fn offline_replicas(&self, partition: &Partition) -> Vec<i32> {
         partition
             .replicas
             .iter()
@@ -52,27 +57,26 @@ impl<'a> ListenerView<'a> {
     }
 
     /// The members of `brokers` that are unfenced and have the listener.
-    pub(super) fn alive_broker_ids(self, brokers: &[NodeId]) -> Vec<i32> {
+    pub(super) fn alive_broker_ids(&self, brokers: &[NodeId]) -> Vec<i32> {
         brokers
             .iter()
-            .filter(|broker| {
-                self.image.broker(**broker).is_some_and(|broker| self.is_alive(broker))
-            })
+            .filter(|broker| self.broker(**broker).is_some_and(|broker| !broker.fenced))
             .map(|broker| broker.0)
             .collect()
     }
 
-    fn is_replica_online(self, partition: &Partition, replica: NodeId) -> bool {
-        self.image.broker(replica).is_some_and(|broker| {
-            self.is_alive(broker)
+    fn is_replica_online(&self, partition: &Partition, replica: NodeId) -> bool {
+        self.broker(replica).is_some_and(|broker| {
+            !broker.fenced
                 && partition
                     .directory(replica)
                     .is_none_or(|directory| broker.has_online_dir(directory))
         })
     }
 
-    fn is_alive(self, broker: &BrokerRegistration) -> bool {
-        !broker.fenced && broker.endpoint(self.listener).is_some()
+    fn broker(&self, id: NodeId) -> Option<&'a BrokerRegistration> {
+        let position = self.brokers.binary_search_by_key(&id, |(id, ..)| *id).ok()?;
+        Some(self.brokers[position].1)
     }
 }
 
@@ -88,7 +92,7 @@ pub(super) enum LeaderError {
 impl LeaderError {
     /// The error code in a Metadata response. Clients below version 6 do not know
     /// `LISTENER_NOT_FOUND`.
-    pub(super) fn error_code(self, version: i16) -> ErrorCode {
+    pub(super) fn error_code(&self, version: i16) -> ErrorCode {
         match self {
             LeaderError::WithoutListener if version >= 6 => ErrorCode::ListenerNotFound,
             _ => ErrorCode::LeaderNotAvailable,

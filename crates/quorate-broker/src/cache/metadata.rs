@@ -56,12 +56,12 @@ impl MetadataCache {
         request: &MetadataRequest,
         rng: &mut Rng,
     ) -> MetadataResult {
-        let view = ListenerView { image: self.image(), listener: client.listener };
+        let view = ListenerView::new(self.image(), client.listener);
         let has_cluster_operations =
             (8..=10).contains(&client.api_version) && request.include_cluster_authorized_operations;
         let mut result = MetadataResult {
             response: MetadataResponse {
-                brokers: broker_responses(view),
+                brokers: broker_responses(&view),
                 cluster_id: Some(self.cluster_id.clone()),
                 controller_id: NodeId::to_wire(self.random_unfenced_broker(rng)),
                 cluster_authorized_operations: client
@@ -133,7 +133,7 @@ fn invalid_request_response(request: &MetadataRequest, error: ErrorCode) -> Meta
     }
 }
 
-fn broker_responses(view: ListenerView<'_>) -> Vec<MetadataResponseBroker> {
+fn broker_responses(view: &ListenerView<'_>) -> Vec<MetadataResponseBroker> {
     view.alive_brokers()
         .map(|(broker, listener)| MetadataResponseBroker {
             node_id: broker.id.0,
@@ -225,15 +225,19 @@ impl TopicsBuilder<'_> {
     fn topic_response(&self, topic: Topic<'_>) -> MetadataResponseTopic {
         let requested =
             self.client.api_version >= 8 && self.request.include_topic_authorized_operations;
+
+        // The iterator does not know its length, and growing would copy a large list many times.
+        let mut partitions = Vec::with_capacity(topic.partition_count());
+        partitions.extend(
+            topic.partitions().map(|(index, partition)| self.partition_response(index, &partition)),
+        );
+
         MetadataResponseTopic {
             error_code: ErrorCode::None,
             name: Some(topic.name().to_string()),
             topic_id: topic.id().0,
             is_internal: is_internal_topic(topic.name()),
-            partitions: topic
-                .partitions()
-                .map(|(index, partition)| self.partition_response(index, &partition))
-                .collect(),
+            partitions,
             topic_authorized_operations: if requested {
                 self.client.authorizer.topic_operations(topic.name())
             } else {
