@@ -164,7 +164,7 @@ pub use replication::replica_assignment::usable_brokers;
 pub mod __private {
     pub use crate::acls::describe_acls;
     pub use crate::acls::node_identity::{
-        NodeDenial, check_node_identity, check_node_request, sending_node,
+        NodeDenial, check_node_identity, check_node_request, new_listeners, sending_node,
     };
     pub use crate::acls::required_operations::{
         acl_operation_name, cluster_authorization_error, denied_cluster_operation,
@@ -183,7 +183,7 @@ pub mod __private {
         bootstrap_feature_level, bootstrap_records, check_feature_support, default_feature_levels,
         invalid_feature_update, nodes_in_service, take_kraft_version_update,
     };
-    pub use crate::manager_state::worker_rank;
+    pub use crate::manager_state::{nodes_with_untrusted_listeners, worker_rank};
     pub use crate::plugins::timer::describe_request;
     pub use crate::quorum_controller::command::{
         command_api_error, not_controller_error, queue_deadline,

@@ -1,5 +1,7 @@
 //! The state of the managers that is not replicated, and the events that update it.
 
+use std::collections::BTreeSet;
+
 use quorate_metadata::MetadataImage;
 use quorate_metadata::shards::WorkerInfo;
 use quorate_protocol::extensions::{Extension, WorkerRegistration};
@@ -37,6 +39,8 @@ pub struct ManagerState {
     /// The loads of shards.
     pub(crate) loads: ReportedLoads,
     pub(crate) shards: ShardLeaderState,
+    /// The nodes that had a Kafka listener, but not CLUSTER_ACTION, at their last heartbeat.
+    pub(crate) untrusted_listeners: BTreeSet<NodeId>,
 }
 
 impl ManagerState {
@@ -56,6 +60,7 @@ impl ManagerState {
             assignment_senders: AssignmentSenders::default(),
             loads: ReportedLoads::default(),
             shards: ShardLeaderState::new(image, now),
+            untrusted_listeners: BTreeSet::new(),
         }
     }
 
@@ -172,6 +177,16 @@ impl ManagerState {
             self.sessions.record_heartbeat(id, epoch, received_at, applied);
         }
     }
+}
+
+/// The nodes that have kept a Kafka listener although they lack CLUSTER_ACTION.
+pub fn nodes_with_untrusted_listeners(
+    image: &MetadataImage,
+    managers: &ManagerState,
+) -> Vec<NodeId> {
+    let has_listener =
+        |id: &NodeId| image.broker(*id).is_some_and(|node| !node.endpoints.is_empty());
+    managers.untrusted_listeners.iter().copied().filter(has_listener).collect()
 }
 
 /// How far an operator can rely on a worker to take shards over. A worker whose last attempt has

@@ -12,13 +12,14 @@
 //!
 //! A registration also needs the permission for the role that it requests. A worker with a listener
 //! needs CLUSTER_ACTION, because brokers would send Kafka's clients to that listener. So does a
-//! broker with a new listener, if other brokers use SASL.
+//! broker with a new listener.
 
+use quorate_metadata::MetadataImage;
 use quorate_metadata::authorizer::{
     BROKER_RESOURCE_PREFIX, ClientAuthorizer, WORKER_RESOURCE_PREFIX,
 };
-use quorate_metadata::{BrokerRegistration, MetadataImage};
 use quorate_protocol::extensions::{Extension, WorkerRegistration};
+use quorate_protocol::messages::broker_registration::Listener;
 use quorate_protocol::messages::{BrokerRegistrationRequest, Request};
 use quorate_types::NodeId;
 
@@ -87,35 +88,38 @@ pub fn check_node_identity(
     )))
 }
 
-/// Followers log in at the listener of their leader, so that leader would learn their passwords. A
-/// node may keep the listeners that it has registered, or an upgrade would stop that node.
+/// Tools and followers choose a listener by its name and log in there, so any listener can collect
+/// passwords, whatever its protocol. A node may keep the listeners that it has registered, or an
+/// upgrade would stop that node.
 fn check_new_listeners(
     image: &MetadataImage,
     id: NodeId,
     registration: &BrokerRegistrationRequest,
 ) -> Result<(), NodeDenial> {
-    let known = image.broker(id).map_or(&[][..], |broker| &broker.endpoints);
-    let has_new_listener = registration.listeners.iter().any(|listener| {
-        !known.iter().any(|endpoint| {
-            *endpoint.name == *listener.name
-                && endpoint.security_protocol.0 == listener.security_protocol
-        })
-    });
-    if !has_new_listener {
+    if new_listeners(image, registration).next().is_none() {
         return Ok(());
     }
+    Err(NodeDenial(format!(
+        "node {id} has a new Kafka listener, which requires CLUSTER_ACTION on the cluster; a node \
+         that serves only a protocol of its own needs no listener, see BrokerSpec::with_address"
+    )))
+}
 
-    let has_sasl = |broker: &&BrokerRegistration| {
-        broker.endpoints.iter().any(|endpoint| endpoint.security_protocol.has_sasl())
-    };
-    match image.brokers().find(has_sasl) {
-        Some(other) => Err(NodeDenial(format!(
-            "broker {} has a SASL listener, so a new Kafka listener requires CLUSTER_ACTION \
-             on the cluster",
-            other.id
-        ))),
-        None => Ok(()),
-    }
+/// The listeners that the node has not registered before.
+///
+/// The host counts, or a node could redirect the listener of the id's previous holder to itself.
+/// The port does not count, because the system may choose it at each start.
+pub fn new_listeners<'a>(
+    image: &'a MetadataImage,
+    registration: &'a BrokerRegistrationRequest,
+) -> impl Iterator<Item = &'a Listener> {
+    let known = image.broker(NodeId(registration.broker_id));
+    registration.listeners.iter().filter(move |listener| {
+        known.and_then(|broker| broker.endpoint(&listener.name)).is_none_or(|endpoint| {
+            endpoint.host != listener.host
+                || endpoint.security_protocol.0 != listener.security_protocol
+        })
+    })
 }
 
 fn check_role(

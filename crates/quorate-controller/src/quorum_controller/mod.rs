@@ -400,18 +400,26 @@ impl CommandHandler for QuorumController {
         if let Request::BrokerHeartbeat(heartbeat) = &command.request
             && let Some(broker) = proposal.state().broker(NodeId(heartbeat.broker_id))
             && broker.epoch.0 == heartbeat.broker_epoch
-            && broker.holds_replicas()
         {
             let id = broker.id;
-            let is_trusted = !broker.endpoints.is_empty()
-                && authorizer.allows_cluster(AclOperation::CLUSTER_ACTION);
+            let holds_replicas = broker.holds_replicas();
+            let has_listener = !broker.endpoints.is_empty();
+            let is_trusted =
+                has_listener && authorizer.allows_cluster(AclOperation::CLUSTER_ACTION);
 
             // Only our own lifecycle asks for its session, and such a broker may serve any
             // protocol.
             let is_readable = self.log_reader.is_some()
                 && BrokerSession::find_in(&heartbeat.unknown_tags).is_none();
-            let logs = &mut proposal.soft_state_mut().managers.reported_logs;
-            logs.set_trust(id, is_trusted.then_some(TrustedBroker { is_readable }));
+            let managers = &mut proposal.soft_state_mut().managers;
+            let trust = (is_trusted && holds_replicas).then_some(TrustedBroker { is_readable });
+            managers.reported_logs.set_trust(id, trust);
+
+            if has_listener && !is_trusted {
+                managers.untrusted_listeners.insert(id);
+            } else {
+                managers.untrusted_listeners.remove(&id);
+            }
         }
 
         let handle = || dispatch::handle_request(self, proposal, command, &authorizer);

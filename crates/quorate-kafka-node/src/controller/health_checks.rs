@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use quorate_controller::__private::{
     MissingLeader, OwnerCandidates, SuccessorSearch, WorkerRank, explain_missing_leader,
-    unreadable_brokers, worker_rank,
+    nodes_with_untrusted_listeners, unreadable_brokers, worker_rank,
 };
 use quorate_controller::DiskStatus;
 use quorate_controller::RequestContext;
@@ -354,6 +354,21 @@ impl CheckedNode<'_> {
         brokers.take(MAX_EXAMPLES).map(note).collect()
     }
 
+    /// Sentences about the nodes that could collect passwords, if this controller is active.
+    fn untrusted_listener_notes(&self) -> Vec<String> {
+        let nodes =
+            self.replica.engine.soft_state().into_iter().flat_map(|soft| {
+                nodes_with_untrusted_listeners(&self.published.image, &soft.managers)
+            });
+        let note = |id| {
+            format!(
+                "Node {id} has a Kafka listener, but not ClusterAction. Clients and tools may send \
+                 it their passwords. Start it without the listener, or grant it ClusterAction."
+            )
+        };
+        nodes.take(MAX_EXAMPLES).map(note).collect()
+    }
+
     /// What an offline partition waits for, if this controller is active.
     fn explain(&self, now: Now, id: PartitionId) -> Option<MissingLeader> {
         let managers = &self.replica.engine.soft_state()?.managers;
@@ -424,6 +439,7 @@ impl CheckedNode<'_> {
             );
             report.notes.extend(balancer_notes(&self.published.image, status, shows_names));
             report.notes.extend(self.unreadable_broker_notes(shows_names));
+            report.notes.extend(self.untrusted_listener_notes());
             let voters = self.published.view(self.replica).voter_ids();
             report.notes.extend(version_notes(&self.published.image, &voters));
         }

@@ -17,6 +17,7 @@ use crate::authorization::{
 };
 use crate::fixtures::*;
 use crate::request_limits::alter_partitions;
+use crate::safe_defaults::notes;
 
 const DENIED: ErrorCode = ErrorCode::ClusterAuthorizationFailed;
 const ANONYMOUS: &str = "User:ANONYMOUS";
@@ -55,6 +56,22 @@ fn cluster_with(acls: Vec<AclCreation>) -> (TestCluster, NodeId) {
     create_acls(&mut cluster, id, acls);
     restart_with_super_user(&mut cluster, "User:admin");
     (cluster, id)
+}
+
+/// The same, but the first broker runs, and has registered its listener as a super user.
+fn cluster_with_data_node(acls: Vec<AclCreation>) -> TestCluster {
+    let (mut cluster, id) = cluster_with(acls);
+    restart_with_super_user(&mut cluster, ANONYMOUS);
+    cluster.start(broker(1));
+    assert!(cluster.run_until(TIMEOUT, |cluster| {
+        cluster.image(id).is_some_and(|image| image.broker(broker(1)).is_some())
+    }));
+
+    restart_with_super_user(&mut cluster, "User:admin");
+    cluster.kill(broker(1));
+    cluster.start(broker(1));
+    cluster.run_for(Duration::from_secs(10));
+    cluster
 }
 
 fn restart_with_super_user(cluster: &mut TestCluster, user: &str) {
@@ -149,8 +166,8 @@ fn an_observer_reads_the_log_and_the_cluster_id_and_nothing_else() {
 fn a_data_node_runs_with_its_permission_and_speaks_only_for_itself() {
     let own = broker(1);
     let other = broker(2);
-    let (mut cluster, id) = cluster_with(vec![broker_acl(own)]);
-    cluster.start(own);
+    let id = controller(1);
+    let mut cluster = cluster_with_data_node(vec![broker_acl(own)]);
     cluster.start(other);
     let is_active = |cluster: &TestCluster| {
         cluster.image(own).and_then(|image| image.broker(own)).is_some_and(|it| it.is_active())
@@ -171,8 +188,7 @@ fn a_data_node_runs_with_its_permission_and_speaks_only_for_itself() {
 #[test]
 fn a_data_node_runs_with_the_permissions_of_both_roles() {
     let own = broker(1);
-    let (mut cluster, _) = cluster_with(vec![worker_acl(own), broker_acl(own)]);
-    cluster.start(own);
+    let mut cluster = cluster_with_data_node(vec![worker_acl(own), broker_acl(own)]);
     let is_active = |cluster: &TestCluster| {
         cluster.image(own).and_then(|image| image.broker(own)).is_some_and(|it| it.is_active())
     };
@@ -257,27 +273,69 @@ fn with_listener(
 }
 
 #[test]
-fn a_data_node_registers_no_new_listener_beside_a_broker_with_sasl() {
-    let [earlier, later, stock] = [7, 8, 9].map(NodeId);
-    let mut cluster = cluster_with_shards([earlier, later, stock].map(broker_acl).to_vec());
-    let protocol = SecurityProtocol::SASL_PLAINTEXT;
-    let of_earlier = with_listener(&cluster, earlier, SecurityProtocol::PLAINTEXT);
-    for request in [of_earlier.clone(), with_listener(&cluster, stock, protocol), of_earlier] {
-        assert_eq!(register(&mut cluster, request), [ErrorCode::None]);
+fn a_data_node_registers_no_new_listener_even_as_the_first_broker() {
+    let id = NodeId(7);
+    let mut cluster = cluster_with_shards(vec![broker_acl(id)]);
+    let protocols = [
+        SecurityProtocol::SASL_PLAINTEXT,
+        SecurityProtocol::SASL_SSL,
+        SecurityProtocol::SSL,
+        SecurityProtocol::PLAINTEXT,
+    ];
+
+    // The same holds before and after the id is registered.
+    for _ in 0..2 {
+        for protocol in protocols {
+            let listening = with_listener(&cluster, id, protocol);
+            assert_eq!(register(&mut cluster, listening), [DENIED], "{protocol:?}");
+        }
+        let silent = registration(&cluster, id, false);
+        assert_eq!(register(&mut cluster, silent), [ErrorCode::None]);
     }
+}
 
-    let with_other_protocol = with_listener(&cluster, earlier, protocol);
-    assert_eq!(register(&mut cluster, with_other_protocol), [DENIED]);
+#[test]
+fn a_data_node_keeps_an_earlier_listener_on_its_host() {
+    let id = NodeId(7);
+    let mut cluster = cluster_with_shards(vec![broker_acl(id)]);
+    let earlier = with_listener(&cluster, id, SecurityProtocol::PLAINTEXT);
+    restart_with_super_user(&mut cluster, ANONYMOUS);
+    assert_eq!(register(&mut cluster, earlier.clone()), [ErrorCode::None]);
+    restart_with_super_user(&mut cluster, "User:admin");
 
-    let (listening, silent) =
-        (with_listener(&cluster, later, protocol), registration(&cluster, later, false));
-    assert_eq!(register(&mut cluster, listening.clone()), [DENIED]);
-    let log_dirs = listening.log_dirs.clone();
-    assert_eq!(
-        register(&mut cluster, BrokerRegistrationRequest { log_dirs, ..silent }),
-        [ErrorCode::None]
-    );
-    assert_eq!(register(&mut cluster, listening), [DENIED]);
+    type Change = fn(&mut controller_registration::Listener);
+    let changes: [(Change, ErrorCode); 5] = [
+        (|_| {}, ErrorCode::None),
+        (|listener| listener.port += 1, ErrorCode::None),
+        (|listener| listener.name = "USERS".into(), DENIED),
+        (|listener| listener.host = "another".into(), DENIED),
+        (|listener| listener.security_protocol = SecurityProtocol::SASL_SSL.0, DENIED),
+    ];
+    for (change, expected) in changes {
+        let mut request = earlier.clone();
+        change(&mut request.listeners[0]);
+        assert_eq!(register(&mut cluster, request.clone()), [expected], "{:?}", request.listeners);
+    }
+}
+
+#[test]
+fn health_names_a_node_that_has_a_listener_without_cluster_action() {
+    let (own, id) = (broker(1), controller(1));
+    let describe = acl(ANONYMOUS, "*", AclOperation::DESCRIBE.0, AclPermission::ALLOW.0);
+    let mut cluster = cluster_with_data_node(vec![broker_acl(own), describe]);
+    let is_active = |cluster: &TestCluster| {
+        cluster.image(id).and_then(|image| image.broker(own)).is_some_and(|it| it.is_active())
+    };
+    let mut notes_with_super_user = |user| {
+        restart_with_super_user(&mut cluster, user);
+        cluster.run_for(Duration::from_secs(10));
+        assert!(is_active(&cluster));
+        notes(&mut cluster, id)
+    };
+
+    let note = format!("Node {own} has a Kafka listener, but not ClusterAction");
+    assert!(notes_with_super_user("User:admin").contains(&note));
+    assert!(!notes_with_super_user(ANONYMOUS).contains(&note));
 }
 
 #[test]

@@ -43,7 +43,7 @@ fn min_isr(cluster: &TestCluster, node: NodeId) -> Option<&str> {
     cluster.image(node).unwrap().configs().cluster_config(MIN_ISR)
 }
 
-fn notes(cluster: &mut TestCluster, active: NodeId) -> String {
+pub fn notes(cluster: &mut TestCluster, active: NodeId) -> String {
     let mut request = DescribeQuorumRequest::default();
     HealthRequest { checks_metadata: true, ..Default::default() }.add_to_request(&mut request);
     let Some(Response::DescribeQuorum(response)) = cluster.call(active, &request.into()) else {
