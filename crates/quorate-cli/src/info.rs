@@ -105,8 +105,7 @@ fn metadata_problems(dir: &Path, settings: &Settings) -> Vec<String> {
     }
     match read_directory(dir, Offset(i64::MAX)) {
         Ok(found) => {
-            let open =
-                settings.check_open_access().err().filter(|_| found.image.has_safe_defaults());
+            let open = settings.check_open_access_in(&found.image).err();
             found.problems.into_iter().chain(open.map(|error| error.to_string())).collect()
         }
         Err(error) => vec![error.to_string()],

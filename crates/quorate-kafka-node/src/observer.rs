@@ -139,7 +139,7 @@ impl ObserverNode {
         self.events.push_back(event.into());
     }
 
-    fn stop_node(&mut self, fault: Option<NodeFailure>) {
+    pub(crate) fn stop_node(&mut self, fault: Option<NodeFailure>) {
         self.has_failed |= fault.is_some();
         self.outputs.push_back(NodeOutput::Stopped { fault });
     }

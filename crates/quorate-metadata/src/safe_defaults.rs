@@ -4,6 +4,13 @@
 //! when a cluster is created, and its first records store that decision. A cluster without the
 //! marker keeps Kafka's defaults.
 //!
+//! | Level | Written by | Adds |
+//! |---|---|---|
+//! | 1 | 0.2 | three replicas, a minimum ISR of 2, and no open controller without a consent |
+//! | 2 | 0.3 | no open broker and no anonymous administrator without a consent |
+//!
+//! Version 0.2 takes any value for level 1, so it can run in a cluster of a later level.
+//!
 //! The marker is a configuration, because every version of Kafka can read that record. Its resource
 //! is a broker with a negative id. So no node applies it, no tool lists it among the cluster's
 //! settings, and every controller refuses a request that names it.
@@ -20,17 +27,24 @@ impl MetadataImage {
     /// Whether a full node of quorate 0.2 or later has created this cluster. A topic without a
     /// replication factor then gets three replicas.
     pub fn has_safe_defaults(&self) -> bool {
-        self.configs().get(&ConfigResource::new(ConfigKind::BROKER, RESOURCE), KEY).is_some()
+        self.safe_defaults_level() > 0
+    }
+
+    /// Which safer defaults this cluster was created with: 1 by quorate 0.2, 2 by quorate 0.3, and
+    /// 0 if it has Kafka's defaults. The level never changes.
+    pub fn safe_defaults_level(&self) -> u8 {
+        let marker = self.configs().get(&ConfigResource::new(ConfigKind::BROKER, RESOURCE), KEY);
+        marker.map_or(0, |level| level.parse().unwrap_or(1))
     }
 }
 
-/// The record that stores the marker.
+/// The record that stores the marker of a new cluster.
 pub fn safe_defaults_record() -> VersionedRecord {
     let record = ConfigRecord {
         resource_type: ConfigKind::BROKER.0,
         resource_name: RESOURCE.to_owned(),
         name: KEY.to_owned(),
-        value: Some("1".to_owned()),
+        value: Some("2".to_owned()),
         ..Default::default()
     };
     VersionedRecord::new(0, record)

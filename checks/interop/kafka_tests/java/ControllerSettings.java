@@ -45,6 +45,8 @@ final class ControllerSettings {
     private static void useKafkasDefaults(Properties settings) {
         settings.putIfAbsent("default.replication.factor", "1");
         settings.putIfAbsent("min.insync.replicas", "1");
+        // Some tests advertise other hosts than localhost. The controller still listens only there.
+        settings.putIfAbsent("quorate.open.access", "true");
     }
 
     /** Tests write port 0, and ask the controller's objects for the real one. */

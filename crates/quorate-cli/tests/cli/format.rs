@@ -264,6 +264,9 @@ fn an_open_listener_is_refused_only_for_a_new_quorum() {
         ("quorate.open.access=true", &["--standalone"], false),
         (authorizer, &["--standalone"], false),
         ("super.users=User:admin", &["--standalone"], false),
+        ("super.users=User:admin;User:ANONYMOUS", &["--standalone"], true),
+        (&format!("{authorizer}\nsuper.users=User:ANONYMOUS"), &["--standalone"], true),
+        (&format!("{authorizer}\nallow.everyone.if.no.acl.found=true"), &["--standalone"], true),
     ] {
         let directory = directory_with_config(&format!("{open}\n{setting}"));
         let (code, text) = run_format(directory.path(), options);

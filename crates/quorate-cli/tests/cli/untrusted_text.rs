@@ -336,7 +336,8 @@ fn the_metadata_and_the_contents_and_names_of_files_are_escaped() {
     let mut findings = Findings::default();
 
     // The directory and the cluster are named after the attack, and so is an unknown key.
-    let properties = standalone_properties(1, port);
+    // The broker's host is not loopback, so it needs open access.
+    let properties = standalone_properties(1, port) + "quorate.open.access=true\n";
     let hostile = format!("{properties}log.dirs={ESCAPED_ATTACK}\n{ESCAPED_ATTACK}=1\n");
     fs::write(path.join("c.properties"), hostile).unwrap();
     findings.run(path, &format!("format -c c.properties --cluster-id {ATTACK} --standalone"));

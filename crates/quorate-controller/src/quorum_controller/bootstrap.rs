@@ -7,7 +7,6 @@
 //! | a metadata.version, an open transaction | AbortTransaction |
 
 use quorate_engine::EarlyReturn;
-use quorate_metadata::__private::safe_defaults_record;
 use quorate_metadata::{Features, MetadataVersion};
 use quorate_protocol::records::{
     AbortTransactionRecord, BeginTransactionRecord, EndTransactionRecord,
@@ -43,12 +42,6 @@ pub(crate) fn push_bootstrap_records(
 
     let defaults = features::bootstrap_records(MetadataVersion::DEFAULT);
     let bootstrap = config.bootstrap_records.as_ref().unwrap_or(&defaults);
-    if let Some(reason) = &controller.bootstrap_refusal
-        && bootstrap.contains(&safe_defaults_record())
-    {
-        return Err(proposal.abandon(reason));
-    }
-
     let level = |feature| features::bootstrap_feature_level(bootstrap, feature);
     let version = level(MetadataVersion::FEATURE).and_then(MetadataVersion::from_level);
 
@@ -68,6 +61,12 @@ pub(crate) fn push_bootstrap_records(
     for record in bootstrap {
         proposal.push(record.clone())?;
     }
+    if let Some((refused_level, reason)) = &controller.bootstrap_refusal
+        && proposal.state().safe_defaults_level() >= *refused_level
+    {
+        return Err(proposal.abandon(reason));
+    }
+
     if config.bootstrap_records.is_none() && config.supports_tables() {
         features::push_first_levels(config, proposal)?;
     }

@@ -108,13 +108,18 @@ pub struct QuorumController {
     pub(crate) running_plans: Arc<()>,
     min_isr_warning: Once,
     log_reader: Option<LogReader>,
-    /// Why this controller must not create a cluster with safe defaults.
-    bootstrap_refusal: Option<String>,
+    /// From which level of safe defaults this controller must not create a cluster, and why.
+    bootstrap_refusal: Option<(u8, String)>,
 }
 
-/// Makes a controller fail with this reason instead of creating a cluster with safe defaults.
-pub fn with_bootstrap_refusal(controller: QuorumController, reason: String) -> QuorumController {
-    QuorumController { bootstrap_refusal: Some(reason), ..controller }
+/// Makes a controller fail with this reason instead of creating a cluster whose safe defaults have
+/// this level or a higher one.
+pub fn with_bootstrap_refusal(
+    controller: QuorumController,
+    level: u8,
+    reason: String,
+) -> QuorumController {
+    QuorumController { bootstrap_refusal: Some((level, reason)), ..controller }
 }
 
 /// Lets the elections of a controller compare the logs of stock brokers.

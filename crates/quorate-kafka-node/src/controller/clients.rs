@@ -8,7 +8,8 @@
 //!    the Envelope names.
 //! 3. The body is decoded, if it is within the [limits](super::request_limits) of its sender.
 //! 4. The audit of the request begins.
-//! 5. The sender's permissions on the cluster are checked.
+//! 5. The sender's permissions on the cluster are checked, and [strangers](super::open_access) are
+//!    refused.
 //!
 //! Only this module charges the quota for rejected requests.
 
@@ -34,6 +35,7 @@ use super::audit::{PendingAudits, Rejection};
 use super::authentication::Authenticator;
 use super::authorization::{Permissions, error_response};
 use super::event_queue::EventQueue;
+use super::open_access::AccessGuard;
 use super::published_state::ControllerView;
 use super::request_limits::{MAX_ENTRIES, RejectionQuota, RequestLimits};
 use super::{api_versions, caller};
@@ -44,6 +46,7 @@ pub(super) struct Clients {
     pub(super) connections: AcceptedConnections,
     pub(super) authenticator: Authenticator,
     pub(super) audits: PendingAudits,
+    pub(super) access_guard: Option<AccessGuard>,
     rejection_quota: RejectionQuota,
     /// Until then, a principal that cannot be decoded is not reported again.
     next_principal_warning: MonoTime,
@@ -67,6 +70,7 @@ impl Clients {
             connections: AcceptedConnections::default(),
             authenticator,
             audits: PendingAudits::default(),
+            access_guard: None,
             rejection_quota: RejectionQuota::default(),
             next_principal_warning: MonoTime::ZERO,
             last_request: None,
@@ -471,8 +475,14 @@ impl Clients {
         self.audits.begin(to, &request, body, permissions, broker.as_ref());
 
         let authorized = events.catch_panic(to.api(), |events| {
-            let authorized = permissions.authorize(to.api());
-            authorized.and_then(|()| permissions.authorize_sender(&mut request)).map_err(|denial| {
+            let mut check = || {
+                permissions.authorize(to.api())?;
+                permissions.authorize_sender(&mut request)?;
+                self.access_guard.as_ref().map_or(Ok(()), |guard| {
+                    guard.check_request(&request, permissions.context, permissions.view.image)
+                })
+            };
+            check().map_err(|denial| {
                 self.audits.report_denial(to, permissions.context, broker, &denial, events);
                 denial.error
             })

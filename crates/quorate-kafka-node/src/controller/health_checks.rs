@@ -36,7 +36,6 @@ use quorate_raft::ReadId;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Offset, ReplicaKey, Uuid};
 
 use super::metrics::node_metrics;
-use super::open_access::OpenListeners;
 use super::published_state::{ControllerView, PublishedState};
 use super::split_brain::SplitBrainDetector;
 use crate::codec::KafkaCodec;
@@ -66,7 +65,7 @@ type CertificateSource = Box<dyn Fn() -> CertificateStatus + Send>;
 #[derive(Default)]
 pub(super) struct HealthChecks {
     pub(super) certificates: Option<CertificateSource>,
-    pub(super) open_listeners: Option<OpenListeners>,
+    pub(super) open_access_note: Option<String>,
     /// In the order of their arrival.
     pending: Vec<HealthCheck>,
     confirmed_read: ReadId,
@@ -219,8 +218,8 @@ impl HealthChecks {
                 metadata: node.finish_scan(now, *scan, &request, &context),
                 ..node.health_report(now, &request, &context, self.certificate_status())
             };
-            let open = self.open_listeners.iter().filter(|_| request.without().is_none());
-            report.metadata.notes.extend(open.map(OpenListeners::note));
+            let open = self.open_access_note.iter().filter(|_| request.without().is_none());
+            report.metadata.notes.extend(open.cloned());
             node.send_health_report(now, &to, &report);
         }
     }

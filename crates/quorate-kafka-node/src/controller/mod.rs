@@ -59,7 +59,7 @@ use self::event_queue::EventQueue;
 use self::health_checks::{CheckedNode, HealthChecks};
 use self::kraft_version::KRaftVersionUpgrades;
 use self::metrics::{controller_metrics, node_metrics};
-pub use self::open_access::OpenListeners;
+pub use self::open_access::AccessGuard;
 use self::pending_requests::PendingRequests;
 use self::published_state::{ControllerView, PublishedState};
 use self::reachability::WorkerReachability;
@@ -198,10 +198,11 @@ impl ControllerNode {
         self.health_checks.certificates = Some(Box::new(source));
     }
 
-    /// Applies the [rules for open listeners](OpenListeners). Call it before the first round.
-    pub fn set_open_listeners(&mut self, listeners: OpenListeners) {
-        self.replica.quorum.pause_joining(true);
-        self.health_checks.open_listeners = Some(listeners);
+    /// Keeps [strangers](AccessGuard) out. Call it before the first round.
+    pub fn set_access_guard(&mut self, guard: AccessGuard) {
+        self.replica.quorum.pause_joining(guard.refusal().is_some());
+        self.health_checks.open_access_note = guard.note();
+        self.clients.access_guard = Some(guard);
     }
 
     /// The quorum, for inspection.
@@ -391,9 +392,9 @@ impl ControllerNode {
             return;
         }
 
-        if let Some(open) = &self.health_checks.open_listeners {
-            if image.has_safe_defaults() {
-                return self.stop_with_fault(NodeFailure::InvalidConfig(open.refusal()));
+        if let Some(guard) = &self.clients.access_guard {
+            if let Some(refusal) = guard.refusal_in(&image) {
+                return self.stop_with_fault(NodeFailure::InvalidConfig(refusal));
             }
             self.replica.quorum.pause_joining(false);
         }

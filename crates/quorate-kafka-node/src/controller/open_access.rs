@@ -1,13 +1,24 @@
 //! Keeps a cluster with safe defaults closed to strangers.
 //!
-//! Without an authorizer, everybody who can connect is a super user. So a controller that listens
-//! beyond loopback needs an authorizer, or the operator's explicit consent. The rule belongs to the
-//! cluster and not to the directory, so that an older cluster survives a replaced disk:
+//! Without an authorizer, everybody who can connect is a super user. The same holds on a listener
+//! without authentication if the authorizer admits anonymous clients. Beyond loopback, both need
+//! the operator's explicit consent. The rules belong to the cluster and not to the directory, so
+//! that an older cluster survives a replaced disk. Each rule applies from a level of the marker of
+//! safe defaults:
 //!
-//! 1. The controller stops instead of writing the marker of safe defaults.
-//! 2. It stops when it replays the marker.
-//! 3. It joins the voters only after it has replayed the cluster's first records.
-//! 4. In a cluster without the marker it runs, and `health` has a note.
+//! | Beyond loopback is | Effect | Without an authorizer | With anonymous clients |
+//! |---|---|---|---|
+//! | a controller's listener | The controller stops. | 1 | 2 |
+//! | the client of a forwarded request | The controller refuses the request. | 1 | 2 |
+//! | a broker's new advertised listener | The controller refuses the registration. | 2 | 2 |
+//! | a library broker's listener | The broker stops before it registers. | 2 | 2 |
+//!
+//! A controller stops instead of writing the marker, or when it replays the marker. It joins the
+//! voters only after it has replayed the cluster's first records. Below the level it runs, and
+//! `health` has a note.
+//!
+//! A stock broker can listen on all interfaces and advertise `localhost`. The controller then sees
+//! only the forwarded requests, and cannot protect the records on that broker.
 //!
 //! # What a stranger can forge
 //!
@@ -35,38 +46,145 @@
 //! 1,024 at a time. Kafka's controllers in a mixed quorum have no such limit, and their process
 //! exits if they see a second leader in one epoch.
 
-/// The listeners of a controller through which anybody could control the cluster.
+use std::fmt::Display;
+
+use quorate_controller::__private::new_listeners;
+use quorate_controller::{ApiError, RequestContext};
+use quorate_metadata::MetadataImage;
+use quorate_metadata::authorizer::{AuthorizerConfig, Principal};
+use quorate_node::io::Address;
+use quorate_protocol::messages::Request;
+use quorate_types::{ErrorCode, SecurityProtocol};
+
+use super::authorization::Denial;
+
+/// The checks of a node that would admit strangers, and lacks the operator's consent to that.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OpenListeners(String);
+pub struct AccessGuard {
+    is_broker: bool,
+    /// The setting through which the authorizer admits anonymous clients; `None` without an
+    /// authorizer.
+    anonymous_setting: Option<&'static str>,
+    /// The names and addresses of the node's listeners that admit strangers.
+    open_listeners: Vec<String>,
+}
 
-impl OpenListeners {
-    /// `listeners` are the names and addresses beyond loopback of a controller that has neither an
-    /// authorizer nor the consent. Returns `None` if there are none.
-    pub fn new<'a, A: std::fmt::Display>(
-        listeners: impl Iterator<Item = (&'a str, A)>,
-    ) -> Option<OpenListeners> {
-        let listeners: Vec<_> = listeners.map(|(name, at)| format!("{name} at {at}")).collect();
-        (!listeners.is_empty()).then(|| OpenListeners(listeners.join(" and ")))
+impl AccessGuard {
+    /// The guard of a controller with this authorizer; `None` if the authorizer admits no stranger.
+    pub fn for_controller(authorizer: Option<&AuthorizerConfig>) -> Option<AccessGuard> {
+        let anonymous_setting = match authorizer {
+            None => None,
+            Some(config) if config.super_users.contains(&Principal::anonymous()) => {
+                Some("User:ANONYMOUS in super.users")
+            }
+            Some(config) if config.allow_everyone_if_no_acl_found => {
+                Some("allow.everyone.if.no.acl.found")
+            }
+            Some(_) => return None,
+        };
+        Some(AccessGuard { is_broker: false, anonymous_setting, open_listeners: Vec::new() })
     }
 
-    /// The error in a cluster with safe defaults.
-    pub fn refusal(&self) -> String {
-        format!(
-            "this controller has no authorizer, so anybody who reaches {} could control the \
-             cluster and read its credentials; set up authentication and authorizer.class.name or \
-             ControllerConfig::authorizer (docs/operations/security.md); or, if only trusted \
-             machines reach the port, set quorate.open.access=true or call \
-             ControllerSpec::with_open_access",
-            self.0
-        )
+    /// The same for a broker.
+    pub fn for_broker(authorizer: Option<&AuthorizerConfig>) -> Option<AccessGuard> {
+        Some(AccessGuard { is_broker: true, ..AccessGuard::for_controller(authorizer)? })
     }
 
-    /// Rule 4.
-    pub(super) fn note(&self) -> String {
+    /// Adds a listener of this node that is beyond loopback.
+    pub fn add_listener(&mut self, name: &str, address: impl Display, has_authentication: bool) {
+        if self.admits(has_authentication) {
+            self.open_listeners.push(format!("{name} at {address}"));
+        }
+    }
+
+    /// The level of safe defaults from which the node must not run with open listeners.
+    pub fn level(&self) -> u8 {
+        if self.is_broker || self.anonymous_setting.is_some() { 2 } else { 1 }
+    }
+
+    /// Why the node must not run from that [level](Self::level) on; `None` if it has no open
+    /// listener.
+    pub fn refusal(&self) -> Option<String> {
+        let listeners = self.open_listeners.join(" and ");
+        (!listeners.is_empty()).then(|| self.explain(&format!("anybody who reaches {listeners}")))
+    }
+
+    /// Why the node must not run in this cluster.
+    pub fn refusal_in(&self, image: &MetadataImage) -> Option<String> {
+        (image.safe_defaults_level() >= self.level()).then(|| self.refusal())?
+    }
+
+    /// Refuses the requests through which a broker would bring strangers in.
+    pub(super) fn check_request(
+        &self,
+        request: &Request,
+        context: &RequestContext,
+        image: &MetadataImage,
+    ) -> Result<(), Denial> {
+        let is_remote = |host: &str| !Address::new(host, 0).is_loopback();
+        let (level, code, stranger) = match request {
+            _ if context.is_forwarded => {
+                let is_authenticated = context.principal != Principal::anonymous();
+                if !is_remote(&context.host) || !self.admits(is_authenticated) {
+                    return Ok(());
+                }
+                let stranger = format!("the client at {}", context.host);
+                (self.level(), ErrorCode::ClusterAuthorizationFailed, stranger)
+            }
+            Request::BrokerRegistration(registration) => {
+                // A registration does not say whether an SSL listener requires a certificate.
+                let open = new_listeners(image, registration).find(|listener| {
+                    let may_authenticate =
+                        listener.security_protocol != SecurityProtocol::PLAINTEXT.0;
+                    is_remote(&listener.host) && self.admits(may_authenticate)
+                });
+                let Some(listener) = open else { return Ok(()) };
+                let (id, host) = (registration.broker_id, &listener.host);
+                let stranger = format!("anybody who reaches broker {id} at {host:.255}");
+                (2, ErrorCode::PolicyViolation, stranger)
+            }
+            _ => return Ok(()),
+        };
+
+        // The request could wait in the queue until the marker is written. A broker retries after
+        // this error.
+        if !image.features().has_metadata_version() {
+            let reason = "only loopback is served until the metadata is loaded".to_owned();
+            return Err(Denial { error: ErrorCode::NotController.into(), reason });
+        }
+        if image.safe_defaults_level() < level {
+            return Ok(());
+        }
+        let reason = self.explain(&stranger);
+        Err(Denial { error: ApiError::new(code, &reason), reason })
+    }
+
+    /// The note of `health` in a cluster below the level.
+    pub(super) fn note(&self) -> Option<String> {
+        Some(format!("The cluster is open: {}.", self.refusal()?))
+    }
+
+    fn admits(&self, is_authenticated: bool) -> bool {
+        self.anonymous_setting.is_none() || !is_authenticated
+    }
+
+    fn explain(&self, stranger: &str) -> String {
+        let (role, spec, authorizer) = match self.is_broker {
+            true => ("broker", "BrokerSpec", "BrokerSpec::with_authorizer_config"),
+            false => ("controller", "ControllerSpec", "ControllerConfig::authorizer"),
+        };
+        let (cause, remedy) = match self.anonymous_setting {
+            Some(setting) => (format!("has {setting}"), "remove that setting".to_owned()),
+            None => (
+                "has no authorizer".to_owned(),
+                format!("set authorizer.class.name or {authorizer}"),
+            ),
+        };
         format!(
-            "Anybody who reaches {} controls the cluster, because there is no authorizer. Secure \
-             the controllers, or set quorate.open.access=true if only trusted machines reach them.",
-            self.0
+            "this {role} {cause}, so {stranger} has the rights of an administrator; set up \
+             authentication and {remedy} (docs/operations/security.md); or, if only trusted \
+             machines reach the cluster, set quorate.open.access=true on the {role} or call \
+             {spec}::with_open_access"
         )
     }
 }

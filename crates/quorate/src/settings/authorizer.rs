@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use quorate_config::java;
-use quorate_kafka_node::controller::OpenListeners;
+use quorate_kafka_node::controller::AccessGuard;
+use quorate_metadata::MetadataImage;
 use quorate_metadata::authorizer::{AuthorizerConfig, Principal};
+use quorate_types::SecurityProtocol;
 
 use super::listeners::read_listeners;
 use super::{ProcessRoles, Settings, SettingsError};
@@ -43,21 +45,38 @@ impl Settings {
     /// Checks that a controller with these settings may take part in a new cluster.
     ///
     /// # Errors
-    /// If it listens beyond loopback without an authorizer, super users or `quorate.open.access`.
+    /// If it lacks `quorate.open.access`, and listens beyond loopback without an authorizer or with
+    /// one that admits anonymous clients.
     pub fn check_open_access(&self) -> Result<(), SettingsError> {
-        // A program that installs its own authorizer has only `super.users`. Its start checks
-        // again.
-        let may_have_authorizer = self.has_authorizer() || self.is_set("super.users");
-        if may_have_authorizer || self.boolean_value(OPEN_ACCESS) {
-            return Ok(());
-        }
+        let refusal = self.access_guard()?.and_then(|guard| guard.refusal());
+        refusal.map_or(Ok(()), |refusal| Err(SettingsError::new(refusal)))
+    }
+
+    /// The same for the existing cluster with this metadata.
+    ///
+    /// # Errors
+    /// As [`check_open_access`](Self::check_open_access), unless the cluster predates the rule.
+    pub fn check_open_access_in(&self, image: &MetadataImage) -> Result<(), SettingsError> {
+        let refusal = self.access_guard()?.and_then(|guard| guard.refusal_in(image));
+        refusal.map_or(Ok(()), |refusal| Err(SettingsError::new(refusal)))
+    }
+
+    /// The guard as far as the settings alone show it. The start checks again.
+    fn access_guard(&self) -> Result<Option<AccessGuard>, SettingsError> {
+        // A program that installs its own authorizer has only `super.users`.
+        let may_have_authorizer = self.has_authorizer() || self.is_set(SUPER_USERS);
+        let config = may_have_authorizer.then(|| read_authorizer_config(self).unwrap_or_default());
+        let guard = AccessGuard::for_controller(config.as_ref());
+        let Some(mut guard) = guard.filter(|_| !self.boolean_value(OPEN_ACCESS)) else {
+            return Ok(None);
+        };
 
         let listeners = read_listeners(self, ProcessRoles::read(self)?)?.of_controller;
-        let open = listeners.iter().filter(|listener| !listener.bind.is_loopback());
-        match OpenListeners::new(open.map(|listener| (&*listener.endpoint.name, &listener.bind))) {
-            Some(open) => Err(SettingsError::new(open.refusal())),
-            None => Ok(()),
+        for listener in listeners.iter().filter(|listener| !listener.bind.is_loopback()) {
+            let may_authenticate = listener.protocol != SecurityProtocol::PLAINTEXT;
+            guard.add_listener(&listener.endpoint.name, &listener.bind, may_authenticate);
         }
+        Ok(Some(guard))
     }
 }
 

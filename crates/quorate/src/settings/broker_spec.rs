@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::authorizer::{read_authorizer, read_plugin_settings};
+use super::authorizer::{OPEN_ACCESS, read_authorizer, read_plugin_settings};
 use super::controller::read_data_directories;
 use super::controller_spec::{
     apply_log_settings, apply_quorum_settings, connection_limits, controller_spec, timeout_value,
@@ -64,6 +64,7 @@ impl BrokerSpec {
         spec.limits = connection_limits(settings, &[])?;
         spec.router.authorizer = read_authorizer(settings)?;
         spec.plugin_settings = read_plugin_settings(settings);
+        spec.has_open_access = settings.boolean_value(OPEN_ACCESS);
         apply_broker_settings(&mut spec, settings);
         add_listeners(&mut spec, settings, roles)?;
         if roles == ProcessRoles::Broker {
@@ -104,7 +105,7 @@ fn add_listeners(
     for (listener, socket) in listeners.of_broker.into_iter().zip(sockets) {
         let security = listener_security(settings, &listener, watch_server_tls)?;
         let listener = ListenerSpec { endpoint: listener.endpoint, security };
-        spec.listeners.push(BrokerListener { spec: listener, socket: Some(socket) });
+        spec.listeners.push(BrokerListener::new(listener, socket));
     }
 
     for key in QUOTA_KEYS.into_iter().filter(|key| settings.is_set(key)) {

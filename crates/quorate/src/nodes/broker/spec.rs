@@ -1,7 +1,7 @@
 //! The configuration of a broker.
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -37,6 +37,25 @@ pub struct BrokerListener {
     /// The listening socket. Without a socket, the listener is only advertised: accept its
     /// connections yourself, and pass their frames to a [`Session`](crate::Session).
     pub socket: Option<TcpListener>,
+    /// The address of the last socket that the listener had. The user may take the socket.
+    pub(super) bound_address: Option<SocketAddr>,
+}
+
+impl BrokerListener {
+    pub(crate) fn new(spec: ListenerSpec, socket: TcpListener) -> BrokerListener {
+        BrokerListener { spec, bound_address: socket.local_addr().ok(), socket: Some(socket) }
+    }
+
+    /// The address at which other machines may reach the listener, if there is one.
+    pub(super) fn address_beyond_loopback(&self) -> Option<Address> {
+        let bound = self
+            .bound_address
+            .map(|address| Address::new(address.ip().to_string(), address.port()));
+        bound
+            .into_iter()
+            .chain([Address::from(&self.spec.endpoint)])
+            .find(|address| !address.is_loopback())
+    }
 }
 
 /// The configuration of a broker. Create it, chain its `with_` methods, and [`start`](Self::start)
@@ -151,6 +170,7 @@ pub struct BrokerSpec {
     pub(crate) inter_broker_security: ClientSecurity,
     /// Its SASL listeners are filled in from `listeners` at the start.
     pub(crate) router: RouterConfig,
+    pub(crate) has_open_access: bool,
     pub(crate) heartbeat_interval: Duration,
     pub(crate) shutdown_timeout: Duration,
     pub(crate) storage: Option<Box<dyn ReplicaStorage>>,
@@ -214,6 +234,7 @@ impl BrokerSpec {
             client_security: ClientSecurity::default(),
             inter_broker_security: ClientSecurity::default(),
             router: RouterConfig::default(),
+            has_open_access: false,
 
             raft: Config::new(ReplicaKey::new(node, None)),
             log: LogConfig::default(),
@@ -257,7 +278,8 @@ impl BrokerSpec {
     /// advertised.
     ///
     /// Other brokers connect to the first listener. A worker that has no Kafka clients needs no
-    /// listener.
+    /// listener. Beyond loopback, a listener needs an [authorizer](Self::with_authorizer_config) or
+    /// [open access](Self::with_open_access).
     pub fn with_listener(self, endpoint: Endpoint, socket: TcpListener) -> BrokerSpec {
         let security = ListenerSecurity::default();
         self.with_secure_listener(ListenerSpec { endpoint, security }, socket)
@@ -265,7 +287,7 @@ impl BrokerSpec {
 
     /// Adds a listener with TLS, SASL or both.
     pub fn with_secure_listener(mut self, spec: ListenerSpec, socket: TcpListener) -> BrokerSpec {
-        self.listeners.push(BrokerListener { spec, socket: Some(socket) });
+        self.listeners.push(BrokerListener::new(spec, socket));
         self
     }
 
@@ -367,6 +389,20 @@ impl BrokerSpec {
         self
     }
 
+    /// Lets the broker listen or be advertised beyond loopback although it has no authorizer, or
+    /// one that admits anonymous clients. Anybody who can connect then reads and writes all topics,
+    /// so only trusted machines may reach the port. The controllers need
+    /// [their own consent](ControllerSpec::with_open_access), which also covers a broker in the
+    /// same process.
+    ///
+    /// Without this call such a broker fails to start, unless its cluster was created by Kafka or
+    /// before quorate 0.3.
+    #[doc(alias = "quorate.open.access")]
+    pub fn with_open_access(mut self) -> BrokerSpec {
+        self.has_open_access = true;
+        self
+    }
+
     /// `delegation.token.secret.key`: lets clients log in with delegation tokens. The controllers
     /// need [the same key](quorate_controller::ControllerConfig::delegation_tokens).
     pub fn with_delegation_token_key(mut self, key: Secret) -> BrokerSpec {
@@ -438,9 +474,8 @@ impl BrokerSpec {
     }
 
     /// Sets how connections to controllers are encrypted and authenticated. If the controllers have
-    /// an authorizer, a data node needs Write on the topic `quorate:broker:ID`. A broker that
-    /// forwards the requests of Kafka's clients needs ClusterAction on the cluster, which equals a
-    /// super user.
+    /// an authorizer, a data node needs Write on the topic `quorate:broker:ID`. A broker with a
+    /// Kafka listener needs ClusterAction on the cluster, which equals a super user.
     pub fn with_client_security(mut self, security: ClientSecurity) -> BrokerSpec {
         self.client_security = security;
         self

@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_broker::lifecycle::LifecycleConfig;
 use quorate_broker::replicas::ReplicaStorageConfig;
 use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig};
+use quorate_kafka_node::controller::AccessGuard;
 use quorate_kafka_node::startup::read_clean_shutdown;
 use quorate_metadata::__private::parse_min_isr;
 use quorate_metadata::RegisteredListener;
@@ -38,7 +39,8 @@ use crate::nodes::log_directories::{CheckedDirectories, DirectoryLock, check_log
 use crate::nodes::observer::{ANONYMOUS_REPLICA_ID, open_memory_log};
 use crate::nodes::tuning::{check_timeouts, check_tuning};
 use crate::nodes::{
-    ControllerSpec, LatestMetadata, RunningController, describe_login_limit, run_blocking,
+    ControllerSpec, LatestMetadata, ListenerSpec, RunningController, describe_login_limit,
+    run_blocking,
 };
 
 /// The timeout of the first registration: in effect none.
@@ -106,7 +108,8 @@ impl BrokerSpec {
     ///
     /// # Errors
     /// If there is no storage, if a directory belongs to another node or is in use, or if the
-    /// broker stops before it is unfenced, for example because all its directories have failed.
+    /// broker stops before it is unfenced, for example because all its directories have failed, or
+    /// because it is [open to the network](Self::with_open_access).
     pub async fn start(self) -> Result<RunningBroker, StartError> {
         self.start_boxed().await
     }
@@ -322,6 +325,7 @@ impl BrokerSpec {
     /// chosen.
     pub(crate) fn complete_listeners(&mut self) -> Result<(), StartError> {
         self.complete_authorizer()?;
+        self.has_open_access |= self.controller.as_ref().is_some_and(|spec| spec.has_open_access);
 
         let mut names = BTreeSet::new();
         for listener in &mut self.listeners {
@@ -332,8 +336,11 @@ impl BrokerSpec {
                     endpoint.name
                 )));
             }
-            if let (0, Some(socket)) = (endpoint.port, &listener.socket) {
-                endpoint.port = socket.local_addr()?.port();
+            if let Some(socket) = &listener.socket {
+                let bound = listener.bound_address.insert(socket.local_addr()?);
+                if endpoint.port == 0 {
+                    endpoint.port = bound.port();
+                }
             }
 
             // The settings of a formatted broker have Kafka's rules for this.
@@ -499,6 +506,18 @@ impl BrokerSpec {
         });
         router.sasl_listeners = sasl.collect();
         node.set_router_config(router);
+
+        if !self.has_open_access
+            && let Some(mut guard) = AccessGuard::for_broker(self.router.authorizer.as_ref())
+        {
+            for listener in &self.listeners {
+                if let Some(address) = listener.address_beyond_loopback() {
+                    let ListenerSpec { endpoint, security } = &listener.spec;
+                    guard.add_listener(&endpoint.name, address, security.has_authentication());
+                }
+            }
+            node.set_access_guard(guard);
+        }
 
         if let Some(credentials) = self.client_security.credentials().cloned() {
             node.set_credentials(credentials, Nonces::new(os_random_bytes()));

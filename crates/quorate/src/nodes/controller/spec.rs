@@ -311,11 +311,14 @@ impl ControllerSpec {
         self
     }
 
-    /// Lets the controller listen beyond loopback without an authorizer. Anybody who can connect
-    /// then controls the cluster, so only trusted machines may reach the port.
+    /// Admits other machines although the controller has no authorizer, or one that admits
+    /// anonymous clients. Anybody who reaches the controller or a broker then controls the cluster,
+    /// so only trusted machines may reach their ports.
     ///
-    /// Without this call such a controller stops, unless its cluster was created by Kafka or by
-    /// quorate 0.1.
+    /// Without this call such a controller stops if it listens beyond loopback. It also refuses
+    /// brokers that are advertised beyond loopback, and the requests that brokers forward from
+    /// there. An [older cluster](quorate_metadata::MetadataImage::safe_defaults_level) keeps what
+    /// it needs to run.
     #[doc(alias = "quorate.open.access")]
     pub fn with_open_access(mut self) -> ControllerSpec {
         self.has_open_access = true;

@@ -12,8 +12,8 @@ use quorate_controller::__private::{LogReader, with_bootstrap_refusal, with_log_
 use quorate_controller::{ControllerConfig, QuorumController};
 use quorate_engine::EngineConfig;
 use quorate_kafka_node::controller::{
-    ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, ListenerConfig,
-    OpenListeners, SecurityConfig,
+    AccessGuard, ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig,
+    ListenerConfig, SecurityConfig,
 };
 use quorate_kafka_node::startup;
 use quorate_metadata::MetadataVersion;
@@ -132,11 +132,11 @@ impl ControllerSpec {
 
         // Raft would serve the log to strangers until the marker is replayed. An error of this
         // read is reported when the directory is opened.
-        if let Some(open) = self.unprotected_listeners(&sockets)
+        if let Some(guard) = self.access_guard(&sockets).filter(|guard| guard.refusal().is_some())
             && let Ok(stored) = StoredMetadata::read(&*self.vfs, &self.metadata_log_dir)
-            && stored.image.has_safe_defaults()
+            && let Some(refusal) = guard.refusal_in(&stored.image)
         {
-            return Err(StartError::invalid_config(open.refusal()));
+            return Err(StartError::invalid_config(refusal));
         }
 
         let cluster_id = Arc::new(OnceLock::new());
@@ -240,14 +240,19 @@ impl ControllerSpec {
         warnings
     }
 
-    /// The listeners through which anybody could control the cluster, without the operator's
-    /// consent.
-    fn unprotected_listeners(&self, sockets: &Sockets) -> Option<OpenListeners> {
-        if self.has_open_access || self.config.has_authorizer() {
+    /// `None` if the controller admits no strangers, or has the operator's consent to that.
+    fn access_guard(&self, sockets: &Sockets) -> Option<AccessGuard> {
+        if self.has_open_access {
             return None;
         }
-        let listeners = self.listeners_beyond_loopback(sockets);
-        OpenListeners::new(listeners.map(|(listener, address)| (&*listener.endpoint.name, address)))
+
+        let mut guard = AccessGuard::for_controller(self.config.authorizer.as_ref())?;
+        for (ListenerSpec { endpoint, security }, address) in
+            self.listeners_beyond_loopback(sockets)
+        {
+            guard.add_listener(&endpoint.name, address, security.has_authentication());
+        }
+        Some(guard)
     }
 
     /// A socket whose address is unknown counts too.
@@ -411,7 +416,7 @@ impl ControllerSpec {
             state,
             certificates: sockets.certificates(),
             log_reader: log_reader(&self.client_security, self.broker_security.clone()),
-            open_listeners: self.unprotected_listeners(sockets),
+            access_guard: self.access_guard(sockets),
             can_be_joined: self.can_be_joined(),
             cluster_id,
         })
@@ -487,7 +492,7 @@ struct ControllerParts {
     state: PersistentState,
     certificates: LoadedCertificates,
     log_reader: LogReader,
-    open_listeners: Option<OpenListeners>,
+    access_guard: Option<AccessGuard>,
     can_be_joined: bool,
     /// Tells other threads the cluster's id.
     cluster_id: Arc<OnceLock<String>>,
@@ -506,8 +511,10 @@ impl ControllerParts {
         let controller = QuorumController::new(&self.quorum.cluster_id, self.settings)
             .with_clock(move || clock.mono().since(start));
         let mut controller = with_log_reader(controller, self.log_reader);
-        if let Some(open) = &self.open_listeners {
-            controller = with_bootstrap_refusal(controller, open.refusal());
+        if let Some(guard) = &self.access_guard
+            && let Some(refusal) = guard.refusal()
+        {
+            controller = with_bootstrap_refusal(controller, guard.level(), refusal);
         }
 
         let mut rng = os_seeded_rng();
@@ -521,8 +528,8 @@ impl ControllerParts {
         };
         let mut node = ControllerNode::after_discovery(config, self.state, rng, handover, now)?;
         node.set_certificates(move || self.certificates.status());
-        if let Some(open) = self.open_listeners {
-            node.set_open_listeners(open);
+        if let Some(guard) = self.access_guard {
+            node.set_access_guard(guard);
         }
         Ok(node)
     }

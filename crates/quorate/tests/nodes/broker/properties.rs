@@ -156,3 +156,18 @@ fn the_controller_of_a_file_cannot_be_replaced() {
     let error = TcpQuorum::new(0).runtime.block_on(start).unwrap().err().unwrap();
     assert!(error.to_string().contains("BrokerSpec::controller_mut"), "{error}");
 }
+
+#[test]
+fn a_file_with_both_roles_needs_open_access_to_advertise_another_host() {
+    let cluster = TcpQuorum::new(0);
+    let advertised = "advertised.listeners=PLAINTEXT://192.0.2.4:9092\n";
+
+    let data = tempfile::tempdir().unwrap();
+    let refused = cluster.runtime.block_on(read_combined(data.path(), advertised).start());
+    let error = refused.err().unwrap().to_string();
+    assert!(error.contains("PLAINTEXT at 192.0.2.4:9092"), "{error}");
+
+    let data = tempfile::tempdir().unwrap();
+    let spec = read_combined(data.path(), &format!("{advertised}quorate.open.access=true\n"));
+    cluster.runtime.block_on(start(&cluster, spec).shutdown()).unwrap();
+}
