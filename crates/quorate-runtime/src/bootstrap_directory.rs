@@ -25,8 +25,8 @@ use quorate_node::bootstrap::{
 use quorate_node::io::{Address, Now};
 use quorate_storage::vfs::Vfs;
 use quorate_storage::{
-    FormatSpec, LogConfig, MetaProperties, RecoveredState, RecoveredVote, StorageError, file_names,
-    format,
+    FormatSpec, LogConfig, MetaProperties, MetadataLog, RecoveredState, RecoveredVote,
+    StorageError, file_names, format,
 };
 use quorate_types::{ControlRecord, DirectoryId, NodeId};
 
@@ -91,7 +91,7 @@ impl BootstrapDirectory<'_> {
     pub fn open(
         &self,
         log: LogConfig,
-        new_cluster_id: impl FnOnce(&NodeStatus) -> String,
+        new_cluster_id: impl FnOnce(&NodeStatus) -> Result<String, StartError>,
         now: Now,
     ) -> Result<(LogDirectory, Discovery), StartError> {
         // Opening a log repairs it, so the directory of another kind of node is refused first.
@@ -119,13 +119,10 @@ impl BootstrapDirectory<'_> {
 
         let new_cluster_id = match self.cluster_id {
             Some(configured) => configured.to_owned(),
-            None => new_cluster_id(&status),
+            None => new_cluster_id(&status)?,
         };
         if self.mode == StartMode::Standalone && status.bootstrap().is_none() {
-            self.bootstrap_alone(&mut status, new_cluster_id.clone(), now)?;
-
-            // Otherwise the check of the files would report this change as damage.
-            files.log.on_meta_properties_written()?;
+            self.bootstrap_alone(&mut files.log, &mut status, new_cluster_id.clone(), now)?;
         }
         let permission = if self.may_bootstrap(&status.state) {
             BootstrapPermission::Granted { cluster_id: new_cluster_id }
@@ -269,6 +266,7 @@ impl BootstrapDirectory<'_> {
 
     fn bootstrap_alone(
         &self,
+        log: &mut MetadataLog,
         status: &mut NodeStatus,
         cluster_id: String,
         now: Now,
@@ -277,7 +275,7 @@ impl BootstrapDirectory<'_> {
         let voters = self.peers.iter().map(|(id, at)| (*id, (at.clone(), status.directory)));
         let bootstrap = ClusterBootstrap { cluster_id, initial_voters: voters.collect() };
 
-        bootstrap.save(&*self.vfs, self.path, status.key(), now.wall)?;
+        bootstrap.save_with_log(log, status.key(), now.wall)?;
         status.state = DirectoryState::Member(bootstrap);
         Ok(())
     }

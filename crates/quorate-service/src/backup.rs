@@ -2,10 +2,10 @@
 //!
 //! A backup has the format of those of controllers
 //! ([`BackupWriter`](quorate_storage::BackupWriter)), and is restored by the same code
-//! ([`write_directory`]). It contains the id of the deployment, and a snapshot at whose end the log
-//! continues, so only the offsets after the backup repeat. It contains no voters. The nodes that
-//! are restored from it bootstrap a new deployment, so no directory of an earlier one can mix with
-//! them, not even one that was restored from the same file.
+//! ([`write_directory`]). It contains the id of the deployment and a snapshot, but no voters. The
+//! nodes that are restored from it bootstrap a new deployment, so no directory of an earlier one
+//! can mix with them, not even one that was restored from the same file. That deployment continues
+//! the log at a [raised epoch and offset](quorate_node::bootstrap::RestorePoint).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use quorate_node::recovery::{ContinuationError, write_directory};
 use quorate_node::replica::CodecError;
 use quorate_node::snapshots::SnapshotContent;
-use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader};
+use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader, SnapshotWriter};
 use quorate_runtime::{BackupOutput, Clock, os_seeded_rng};
 use quorate_storage::vfs::{OsVfs, Vfs};
 use quorate_storage::{BatchReader, LogFiles, LogSource, MetaProperties, StorageError, file_names};
@@ -217,6 +217,10 @@ fn apply_records<S: StateMachine>(
 /// of the service that the backup was taken from: the new deployment rejects them, but a majority
 /// of them would still serve clients.
 ///
+/// The new deployment raises its epochs by at least 1,000 and its offsets by at least 100,000,000,
+/// so both stay valid as fencing tokens. The margins also grow with the clock of the restored node
+/// with the lowest id, so a second restore of the same backup rises above the first.
+///
 /// # Errors
 /// If the directory is not empty, or the backup is damaged or belongs to another service.
 pub fn restore<S: StateMachine>(
@@ -243,9 +247,19 @@ pub fn restore<S: StateMachine>(
     load_state::<S>(&source)?;
 
     let snapshot = LogFiles::list(source.vfs(), source.dir())?.open_snapshot(source.end())?;
-    let mut content = StoredSnapshot(BatchReader::open(source.vfs(), snapshot.path())?);
+    let mut batches = BatchReader::open(source.vfs(), snapshot.path())?;
+
+    // The header lists the old epochs. Peers would take the skipped offsets for a part of the last
+    // of them, and the logs for diverged.
+    let (_, old_header) = batches.next_batch()?.ok_or_else(not_a_backup)?;
+    let at = old_header.timestamp();
+    let header = SnapshotHeader { last_contained_log_timestamp: at, ..SnapshotHeader::default() };
+    let (_, header) = SnapshotWriter::new(source.end().epoch, &header, at)
+        .map_err(|error| BackupError::Record(CodecError::new(error)))?;
+    let mut content = StoredSnapshot { header: Some(header), batches };
+
     let properties = MetaProperties {
-        cluster_id: Some(restored_id::<S>(source.cluster_id(), info.checksum)),
+        cluster_id: Some(restored_id::<S>(source.cluster_id(), source.end(), info.checksum)),
         node: Some(id),
         directory: Some(DirectoryId(os_seeded_rng().uuid())),
     };
@@ -261,13 +275,20 @@ pub fn restore<S: StateMachine>(
     })
 }
 
-/// The snapshot in a backup. It is copied and not encoded again, so all nodes get the same bytes.
+/// The snapshot in a backup, with a new header. The records are copied and not encoded again, so
+/// all nodes get the same bytes.
 #[derive(Debug)]
-struct StoredSnapshot(BatchReader);
+struct StoredSnapshot {
+    header: Option<Bytes>,
+    batches: BatchReader,
+}
 
 impl SnapshotContent for StoredSnapshot {
     fn next_batch(&mut self) -> Result<Option<Bytes>, CodecError> {
-        let batch = self.0.next_batch().map_err(CodecError::new)?;
+        if let Some(header) = self.header.take() {
+            return Ok(Some(header));
+        }
+        let batch = self.batches.next_batch().map_err(CodecError::new)?;
         Ok(batch.map(|(_, batch)| batch.into_bytes()))
     }
 }

@@ -52,6 +52,7 @@ impl<S: StateMachine> MemberConfig for ServiceParts<S> {
     ) -> Result<ServiceMember<S>, PersistentStateError> {
         let ServiceParts { mut config, mut state, can_be_joined, .. } = self;
         config.quorum.cluster_id.clone_from(&bootstrap.cluster_id);
+        bootstrap.move_restored_state(status.key(), &mut state);
         bootstrap.add_initial_voters(status.key(), &config.quorum.listener, &mut state);
 
         let Handover { connections, conn_ids, events, outputs } = handover;

@@ -164,7 +164,7 @@ impl<S: StateMachine> ServiceSpec<S> {
         let clock = Clock::new();
         let mut rng = os_seeded_rng();
         let directory = node_directory::<S>(Arc::new(OsVfs), path, id, &self.peers, mode)?;
-        let cluster_id = |status: &_| new_cluster_id::<S>(&mut rng, status);
+        let cluster_id = |status: &_| new_cluster_id::<S>(&mut rng, status, clock);
         let (files, discovery) = directory.open(LogConfig::default(), cluster_id, clock.now())?;
         if let Some(bootstrap) = discovery.status().bootstrap() {
             self.access.enter_deployment(&bootstrap.cluster_id)?;

@@ -50,6 +50,7 @@
 mod bootstrap_node;
 mod node;
 mod other_clusters;
+mod restore_point;
 mod rule;
 mod status;
 
@@ -62,6 +63,7 @@ use quorate_types::{MonoTime, NodeId};
 pub use self::bootstrap_node::{BootstrapNode, MemberConfig};
 pub use self::node::{DiscoveryNode, Handover};
 pub use self::other_clusters::{OtherClusters, add_cluster_identity, request_cluster_id};
+pub use self::restore_point::RestorePoint;
 use self::rule::Decision;
 pub(crate) use self::status::INITIAL_VOTERS_FILE;
 pub use self::status::{

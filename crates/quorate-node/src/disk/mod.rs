@@ -143,7 +143,7 @@ pub enum DiskWrite {
         /// The voters, which version 0 of the file contains.
         voters: Vec<NodeId>,
     },
-    /// Make the directory a member of a cluster; see [`ClusterBootstrap::save`].
+    /// Make the directory a member of a cluster; see [`ClusterBootstrap::save_with_log`].
     SaveBootstrap {
         /// The cluster.
         bootstrap: ClusterBootstrap,
@@ -460,9 +460,7 @@ impl DiskWorker {
                 self.log.save_election(&QuorumState { epoch, leader, voted, voters }, version)?;
             }
             DiskWrite::SaveBootstrap { bootstrap, owner, at } => {
-                let (vfs, directory) = self.log.vfs_and_log_dir();
-                bootstrap.save(&*vfs, &directory, owner, at)?;
-                self.log.on_meta_properties_written()?;
+                bootstrap.save_with_log(&mut self.log, owner, at)?;
             }
 
             DiskWrite::Append { batches } => {

@@ -21,7 +21,7 @@ use quorate_types::{DirectoryId, MonoTime, NodeId, ReplicaKey, Rng};
 use tokio::sync::watch;
 
 use super::NewService;
-use crate::directory::{new_cluster_id, node_directory};
+use crate::directory::{empty_deployment_id, node_directory};
 use crate::member::{NodeConfig, ServiceMember};
 use crate::peers::Peers;
 use crate::service::{CommittedVersion, event_text};
@@ -135,7 +135,7 @@ impl<S: StateMachine> SimulatedCluster for ServiceCluster<'_, S> {
         };
         let cluster_id = match status.bootstrap() {
             Some(bootstrap) => bootstrap.cluster_id.clone(),
-            None => new_cluster_id::<S>(&mut config.rng, &status),
+            None => empty_deployment_id::<S>(&mut config.rng),
         };
         let discovery =
             Discovery::new(status, BootstrapPermission::Granted { cluster_id }, now.mono);

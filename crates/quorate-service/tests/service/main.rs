@@ -11,6 +11,7 @@ mod faulty_services;
 mod frozen_nodes;
 mod large_values;
 mod released_formats;
+mod restored_tokens;
 mod simulated_ticks;
 mod simulation;
 mod tls;

@@ -214,7 +214,9 @@ async fn the_backups_and_directories_of_all_releases_are_restored_completely() {
         {
             let restored = TempDir::new().unwrap();
             restore::<Notes>(backup, NodeId(1), restored.path()).unwrap();
-            assert_complete(&start(restored.path()).await, count).await;
+            let node = start(restored.path()).await;
+            assert_complete(&node, count).await;
+            assert!(node.leadership().epoch().unwrap().0 > 1_000, "the epoch has not risen");
         }
     }
 }

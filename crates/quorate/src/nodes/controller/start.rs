@@ -322,7 +322,7 @@ impl ControllerSpec {
             features: default_features(),
         };
         let (files, discovery) =
-            directory.open(log, |_| os_seeded_rng().uuid().to_string(), now)?;
+            directory.open(log, |_| Ok(os_seeded_rng().uuid().to_string()), now)?;
         Ok((files, Some(discovery)))
     }
 
