@@ -1,4 +1,9 @@
 //! Raft's durable state in redb. A transaction collects the changes, and `sync` commits it.
+//!
+//! A node that forgets or alters a batch can make the quorum lose committed records, so damage must
+//! be an error. By default, redb returns damaged bytes or undoes a damaged commit. So this storage
+//! checks the whole file when it opens it, commits twice, and gives each batch a checksum. The
+//! election state and the snapshot have checksums of their own.
 
 use std::fs::File;
 use std::ops::Bound::Unbounded;
@@ -9,12 +14,15 @@ use bytes::Bytes;
 use quorate_raft::{RaftBatch, RaftStorage};
 use quorate_types::Offset;
 use redb::backends::{FileBackend, InMemoryBackend};
-use redb::{Database, ReadableTable, StorageBackend, TableDefinition, WriteTransaction};
+use redb::{Builder, Database, ReadableTable, StorageBackend, TableDefinition, WriteTransaction};
 
 use crate::encoding::{decode, encode};
 
 const LOG: TableDefinition<i64, &[u8]> = TableDefinition::new("log");
 const VALUES: TableDefinition<&str, &[u8]> = TableDefinition::new("values");
+
+/// The first byte of a CBOR tag with a number of four bytes. That number is the batch's checksum.
+const CHECKSUM_TAG: u8 = 0xda;
 
 /// Collects all writes in one transaction, which `sync` commits.
 pub struct RedbStorage {
@@ -27,7 +35,7 @@ impl RedbStorage {
     /// Opens the database, or creates an empty one.
     pub fn open(file: &Path) -> Result<RedbStorage> {
         let database =
-            Database::create(file).with_context(|| format!("cannot open {}", file.display()))?;
+            builder().create(file).with_context(|| format!("cannot open {}", file.display()))?;
 
         // A power failure could otherwise remove a new file, with the votes in it.
         if cfg!(unix)
@@ -55,7 +63,7 @@ impl RedbStorage {
             let copy = InMemoryBackend::new();
             copy.set_len(bytes.len() as u64)?;
             copy.write(0, &bytes)?;
-            let database = Database::builder().create_with_backend(copy)?;
+            let database = builder().create_with_backend(copy)?;
             Ok(RedbStorage { transaction: Some(database.begin_write()?), database })
         };
         open().with_context(|| format!("cannot read {}", file.display()))
@@ -98,14 +106,17 @@ impl RaftStorage for RedbStorage {
 
     fn read_batch(&mut self, from: Offset) -> Result<Option<RaftBatch<Bytes>>> {
         let log = self.transaction()?.open_table(LOG)?;
-        let first = log.range(from.0..)?.next().transpose()?;
-        first.map(|(_, bytes)| decode(bytes.value())).transpose()
+        let Some((base, bytes)) = log.range(from.0..)?.next().transpose()? else {
+            return Ok(None);
+        };
+        let batch = decode_batch(bytes.value());
+        batch.map(Some).with_context(|| format!("the batch at offset {} is damaged", base.value()))
     }
 
     fn append(&mut self, batches: &[RaftBatch<Bytes>]) -> Result<()> {
         let mut log = self.transaction()?.open_table(LOG)?;
         for batch in batches {
-            log.insert(batch.base.0, &*encode(batch)?)?;
+            log.insert(batch.base.0, &*encode_batch(batch)?)?;
         }
         Ok(())
     }
@@ -120,8 +131,35 @@ impl RaftStorage for RedbStorage {
 
     fn sync(&mut self) -> Result<()> {
         self.transaction.take().context("an earlier commit has failed")?.commit()?;
+
+        // After a crash, redb takes damage in its latest commit for a torn write, and returns to
+        // the commit before. With this empty commit, both have the synced data. redb's two-phase
+        // commit costs the same two syncs, but one flipped bit in the header still undoes it.
+        self.database.begin_write()?.commit()?;
         tracing::debug!("synced");
         self.transaction = Some(self.database.begin_write()?);
         Ok(())
     }
+}
+
+fn builder() -> Builder {
+    let mut builder = Database::builder();
+    builder.set_check_integrity_on_open(true);
+    builder
+}
+
+/// redb verifies no page that it reads while the node runs, so a batch needs a checksum.
+fn encode_batch(batch: &RaftBatch<Bytes>) -> Result<Vec<u8>> {
+    let bytes = encode(batch)?;
+    Ok([&[CHECKSUM_TAG][..], &crc32c::crc32c(&bytes).to_be_bytes(), &bytes].concat())
+}
+
+/// Earlier versions of this storage wrote no tag. Decoders skip tags, so those versions can still
+/// read the log after a rollback.
+fn decode_batch(bytes: &[u8]) -> Result<RaftBatch<Bytes>> {
+    if let [CHECKSUM_TAG, tagged @ ..] = bytes {
+        let (checksum, batch) = tagged.split_first_chunk().context("it is too short")?;
+        ensure!(crc32c::crc32c(batch).to_be_bytes() == *checksum, "its checksum does not match");
+    }
+    decode(bytes)
 }

@@ -24,22 +24,24 @@
 //!
 //! # What the suite cannot see
 //!
-//! The suite cannot cut the power, interrupt a call or damage a file. Review your code for:
+//! [`RaftStorageSuite::check_damage`] changes single bytes in your files. But the suite cannot cut
+//! the power or interrupt a call. Review your code for:
 //!
 //! - a missing `fsync` of a file or its directory, or a buffer that only `Drop` writes out;
 //! - a file that is overwritten in place, or a torn batch at the end of the log;
-//! - an I/O error that is ignored, or damaged data that is read as if it were absent;
+//! - an I/O error that is ignored, or a missing file that is read as if it were empty;
 //! - space that is never freed.
 
 mod case;
 mod values;
 
 use std::error::Error;
+use std::io;
 
 use quorate_types::Rng;
 pub use quorate_types::Violation;
 
-use self::case::{Case, Step};
+use self::case::{Case, DamagedFile, Step};
 use crate::{RaftPayload, RaftStorage};
 
 const STEPS_PER_CASE: usize = 50;
@@ -57,6 +59,8 @@ pub enum RaftStorageProperty {
     Snapshot,
     /// The log has exactly the batches that were appended and not removed.
     Log,
+    /// A damaged file causes an error, and never an altered batch or the loss of a synced change.
+    DamageIsReported,
 }
 
 /// The settings of the suite, for a storage with the payload `P`.
@@ -84,7 +88,7 @@ impl<P: RaftPayload + Clone + PartialEq> RaftStorageSuite<P> {
         RaftStorageSuite { new_payload, ..self }
     }
 
-    /// Checks all properties. `open` opens the storage with the given name, and creates it if the
+    /// Checks an undamaged storage. `open` opens the storage with the given name, and creates it if the
     /// name is new. Only one storage is open at a time.
     ///
     /// # Errors
@@ -107,6 +111,39 @@ impl<P: RaftPayload + Clone + PartialEq> RaftStorageSuite<P> {
                 let name = format!("storage-{run_count}");
                 Case::run(&mut || open(&name).map_err(Into::into), self.new_payload, steps)
             })?;
+        }
+        Ok(())
+    }
+
+    /// Checks that damage is reported. Each case fills a new storage, and changes one bit in its
+    /// file: after a clean stop, after a kill, or while the storage is open. The storage must then
+    /// fail, or return what it has synced. That includes the last batch, so a log must know its
+    /// synced end to tell damage from a torn write.
+    ///
+    /// `open` is as for [`check`](Self::check). `read_file` returns the file of the storage with
+    /// the given name, and `write_file` overwrites that file in place. If your storage has several
+    /// files, call this method for each of them.
+    ///
+    /// # Errors
+    /// The first violation.
+    pub fn check_damage<S, E>(
+        &self,
+        mut open: impl FnMut(&str) -> Result<S, E>,
+        mut read_file: impl FnMut(&str) -> io::Result<Vec<u8>>,
+        mut write_file: impl FnMut(&str, &[u8]) -> io::Result<()>,
+    ) -> Result<(), Violation<RaftStorageProperty>>
+    where
+        S: RaftStorage<Payload = P>,
+        E: Into<Box<dyn Error + Send + Sync>>,
+    {
+        for seed in 0..self.cases {
+            let name = format!("damaged-storage-{seed}");
+            let file = DamagedFile {
+                read: &mut || read_file(&name),
+                write: &mut |bytes| write_file(&name, bytes),
+            };
+            let open = &mut || open(&name).map_err(Into::into);
+            Case::run_with_damage(open, self.new_payload, file, seed)?;
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
+use quorate_raft::conformance::{RaftStorageProperty, RaftStorageSuite, Violation};
 use quorate_raft::rpc::{self, FetchResult, Request, Response};
 use quorate_raft::{
     CommittedData, Config, Destination, MemoryRaftStorage, OutboundId, RaftBatch, RaftInput,
@@ -369,7 +370,7 @@ fn the_suite_accepts_a_storage_that_loses_only_unsynced_changes() {
         disk.restore_power(&mut rng);
         DiskResult::Ok(disk.clone())
     };
-    quorate_raft::conformance::RaftStorageSuite::new().check(open).unwrap();
+    RaftStorageSuite::new().check(open).unwrap();
 }
 
 #[test]
@@ -384,9 +385,45 @@ fn the_suite_names_the_lost_part_in_a_short_sequence() {
             DiskResult::Ok(disk.clone())
         };
 
-        let violation = quorate_raft::conformance::RaftStorageSuite::new().check(open).unwrap_err();
+        let violation = RaftStorageSuite::new().check(open).unwrap_err();
         assert_eq!(violation.property, property);
         assert!(violation.case.lines().count() <= 12, "{violation}");
+    }
+}
+
+/// Checks a storage whose file is the payload of its last batch. `on_damage` gets the storage
+/// without that batch, and the batch with the damaged payload.
+fn check_damage(
+    on_damage: fn(&mut Disk, RaftBatch<Vec<u8>>),
+) -> Result<(), Violation<RaftStorageProperty>> {
+    let disks = RefCell::new(BTreeMap::<String, Disk>::new());
+    let disk = |name: &str| disks.borrow_mut().entry(name.to_owned()).or_default().clone();
+    let last_batch = |name: &str| {
+        let read = |from| disk(name).read_batch(from).unwrap();
+        std::iter::successors(read(Offset::ZERO), |batch| read(batch.end)).last().unwrap()
+    };
+
+    RaftStorageSuite::new().check_damage(
+        |name| DiskResult::Ok(disk(name)),
+        |name| Ok(last_batch(name).payload),
+        |name, bytes| {
+            let damaged = RaftBatch { payload: bytes.to_vec(), ..last_batch(name) };
+            disk(name).truncate(damaged.base).unwrap();
+            on_damage(&mut disk(name), damaged);
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn the_suite_accepts_an_error_after_damage_but_no_altered_or_dropped_batch() {
+    check_damage(|disk, _| disk.0.borrow_mut().fails_reads = true).unwrap();
+
+    let altered = check_damage(|disk, batch| disk.append(&[batch]).unwrap()).unwrap_err();
+    let dropped = check_damage(|_, _| {}).unwrap_err();
+    for (violation, text) in [(altered, "another content"), (dropped, "returns nothing")] {
+        assert_eq!(violation.property, RaftStorageProperty::DamageIsReported);
+        assert!(violation.details.contains(text), "{violation}");
     }
 }
 

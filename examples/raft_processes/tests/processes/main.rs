@@ -1,6 +1,7 @@
 //! Runs both programs in real processes, and kills, freezes and rolls back their nodes.
 #![cfg(unix)]
 
+mod damage;
 mod in_process;
 mod mistakes;
 mod recovery;
@@ -32,6 +33,17 @@ fn check_storage(suite: RaftStorageSuite<Bytes>) {
 #[test]
 fn the_storage_conforms() {
     check_storage(RaftStorageSuite::new().cases(3));
+}
+
+#[test]
+fn the_storage_reports_damage() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = |name: &str| directory.path().join(name);
+    let open = |name: &str| RedbStorage::open(&file(name));
+    let suite = RaftStorageSuite::new();
+    suite
+        .check_damage(open, |name| fs::read(file(name)), |name, bytes| fs::write(file(name), bytes))
+        .unwrap();
 }
 
 #[test]

@@ -1,9 +1,12 @@
 //! Runs one sequence of calls on a storage and on the model.
 
+mod damage;
+
 use std::error::Error;
 
 use quorate_types::{Epoch, Offset, Rng, Violation, catch_panic};
 
+pub(super) use self::damage::DamagedFile;
 use super::RaftStorageProperty::{self, CallsSucceed, Election, Log, Snapshot};
 use super::values::{random_batch, random_election, random_snapshot};
 use crate::{MemoryRaftStorage, RaftBatch, RaftPayload, RaftStorage};
@@ -69,6 +72,20 @@ impl<'a, S: RaftStorage<Payload: Clone + PartialEq>> Case<'a, S> {
         new_payload: fn(Vec<u8>) -> S::Payload,
         steps: &[Step],
     ) -> Checked {
+        Case::run_calls(open, new_payload, |case| {
+            steps.iter().try_for_each(|step| case.run_step(*step))?;
+            case.read_all()?;
+            case.sync()?;
+            case.reopen()
+        })
+    }
+
+    /// Opens a new storage for `calls`, and lists the calls in a violation.
+    fn run_calls(
+        open: Open<'a, S>,
+        new_payload: fn(Vec<u8>) -> S::Payload,
+        calls: impl FnOnce(&mut Self) -> Checked,
+    ) -> Checked {
         let mut case = Case {
             open,
             new_payload,
@@ -81,13 +98,7 @@ impl<'a, S: RaftStorage<Payload: Clone + PartialEq>> Case<'a, S> {
             calls: Vec::new(),
         };
 
-        let result = catch_panic(|| {
-            case.reopen()?;
-            steps.iter().try_for_each(|step| case.run_step(*step))?;
-            case.read_all()?;
-            case.sync()?;
-            case.reopen()
-        });
+        let result = catch_panic(|| case.reopen().and_then(|()| calls(&mut case)));
         let result = result.unwrap_or_else(|panic| Err(Violation::new(CallsSucceed, panic)));
         result.map_err(|violation| Violation { case: case.calls.join("\n"), ..violation })
     }
@@ -149,13 +160,15 @@ impl<'a, S: RaftStorage<Payload: Clone + PartialEq>> Case<'a, S> {
     /// A batch can be larger than a fetch, and than what a recovery takes for a torn length.
     fn append_large_and_reopen(&mut self, rng: &mut Rng) -> Checked {
         let payload = (self.new_payload)(rng.uuid().as_bytes().repeat(100_000));
-        let batch = RaftBatch::data(self.end(), 1, self.epoch, payload);
-        self.model.log.insert(batch.base, batch.clone());
-
-        self.calls.push(format!("append({})", describe(&batch)));
-        self.call(|storage| storage.append(&[batch]))?;
+        self.append_batch(RaftBatch::data(self.end(), 1, self.epoch, payload))?;
         self.sync()?;
         self.reopen()
+    }
+
+    fn append_batch(&mut self, batch: RaftBatch<S::Payload>) -> Checked {
+        self.model.log.insert(batch.base, batch.clone());
+        self.calls.push(format!("append({})", describe(&batch)));
+        self.call(|storage| storage.append(&[batch]))
     }
 
     /// Raft appends nothing until a truncation is durable.
@@ -191,13 +204,18 @@ impl<'a, S: RaftStorage<Payload: Clone + PartialEq>> Case<'a, S> {
         self.call(S::sync)
     }
 
-    fn reopen(&mut self) -> Checked {
+    fn open_storage(&mut self) -> Checked {
         self.calls.push(
             if self.storage.take().is_some() { "drop, and open again" } else { "open" }.into(),
         );
         self.storage = Some(
             (self.open)().map_err(|error| Violation::new(CallsSucceed, format!("{error:#}")))?,
         );
+        Ok(())
+    }
+
+    fn reopen(&mut self) -> Checked {
+        self.open_storage()?;
 
         // The model loses those unsynced changes that the storage has lost.
         let election = self.call(S::read_election)?;
