@@ -5,25 +5,33 @@ use std::collections::BTreeMap;
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate::ClientSecurity;
 use quorate::routing::{Retry, Route, Routes};
 use quorate::store::{Freshness, StoreError, Token, WriteIds};
-use quorate::types::Offset;
+use quorate::tls::TlsStream;
+use quorate::types::{Address, Offset};
 use tokio::net::TcpStream;
 
-use super::protocol::{MAX_BLOB_BYTES, Request, Response, receive, send};
+use super::protocol::{MAX_BLOB_BYTES, Request, Response, Socket, receive, send};
 
 /// Each call retries until it has a result, so the caller sets the time limit. A client makes one
 /// put at a time, so concurrent writers each need their own client.
 pub struct Client {
     routes: Routes,
+    security: ClientSecurity,
     ids: WriteIds,
     /// The idle connections, by their addresses.
-    connections: Mutex<BTreeMap<String, TcpStream>>,
+    connections: Mutex<BTreeMap<String, Box<dyn Socket>>>,
 }
 
 impl Client {
     pub fn new(routes: Routes) -> Client {
-        Client { routes, ids: WriteIds::new(), connections: Mutex::default() }
+        let security = ClientSecurity::default();
+        Client { routes, security, ids: WriteIds::new(), connections: Mutex::default() }
+    }
+
+    pub fn with_client_security(self, security: ClientSecurity) -> Client {
+        Client { security, ..self }
     }
 
     /// Stores a blob in the partition `hash % partition_count`.
@@ -39,6 +47,7 @@ impl Client {
         match call.await? {
             Response::Stored(token) => Ok(token),
             Response::Refused(error) => Err(error.into()),
+            Response::Denied => bail!("this client needs Write on the topic {bucket}"),
             other => bail!("the response is {other:?}"),
         }
     }
@@ -54,6 +63,7 @@ impl Client {
             let entries = match call.await? {
                 Response::Blobs(entries) => entries,
                 Response::Refused(StoreError::Expired { .. }) => bail!("the blob has expired"),
+                Response::Denied => bail!("this client needs Read on the topic {bucket}"),
                 other => bail!("the response is {other:?}"),
             };
 
@@ -79,14 +89,24 @@ impl Client {
         let idle = self.connections.lock().remove(address);
         let mut socket = match idle {
             Some(socket) => socket,
-            None => TcpStream::connect(address).await?,
+            None => self.connect(address).await?,
         };
 
-        socket.set_nodelay(true)?;
         send(&mut socket, request).await?;
         let response = receive(&mut socket).await?;
 
         self.connections.lock().insert(address.to_owned(), socket);
         Ok(response)
+    }
+
+    async fn connect(&self, address: &str) -> anyhow::Result<Box<dyn Socket>> {
+        let host = address.parse::<Address>()?.host;
+        let socket = TcpStream::connect(address).await?;
+        socket.set_nodelay(true)?;
+
+        match self.security.tls() {
+            Some(tls) => Ok(Box::new(TlsStream::connect(socket, &host, tls).await?)),
+            None => Ok(Box::new(socket)),
+        }
     }
 }

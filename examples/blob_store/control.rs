@@ -3,6 +3,7 @@
 use quorate::controller::manager::{Manager, TopicSpec, Tx};
 use quorate::controller::{ApiError, Plugins};
 use quorate::metadata::Table;
+use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
 use quorate::placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, StripedPlacer, TopicDescriber,
     UsableBroker,
@@ -120,4 +121,9 @@ impl ReplicaPlacer for SsdOnly {
 
 pub fn plugins() -> Plugins {
     Plugins::default().with_manager(Buckets).with_placer(SsdOnly)
+}
+
+/// The super users, which the controllers and the data nodes share.
+pub fn authorizer_config() -> AuthorizerConfig {
+    AuthorizerConfig::new(["CN=controller", "CN=admin"].map(Principal::user))
 }

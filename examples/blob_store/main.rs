@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
-use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
 use quorate::routing::Routes;
 use quorate::store::StoreConfig;
+use quorate::tls::ClientTls;
 use quorate::types::{Address, NodeId, Offset, WallTime};
 use quorate::{
     BrokerSpec, ClientSecurity, ControllerSpec, HttpServer, ManagerClient, ObserverSpec, StartMode,
@@ -25,7 +25,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
 use self::client::Client;
-use self::control::{BUCKETS, BucketRequest, Buckets, plugins};
+use self::control::{BUCKETS, BucketRequest, Buckets, authorizer_config, plugins};
 
 const AUTHORITY_FILE: &str = "tls/ca.pem";
 
@@ -36,7 +36,8 @@ struct Args {
     #[arg(long, default_value = "127.0.0.1:7301,127.0.0.1:7302,127.0.0.1:7303")]
     controllers: String,
     /// A PEM file with the key and the certificate of this process, signed by tls/ca.pem. With it,
-    /// the controllers and the data nodes require certificates from each other, and enforce ACLs
+    /// the controllers and the data nodes require certificates from all who connect, and enforce
+    /// ACLs
     #[arg(long)]
     key: Option<PathBuf>,
     #[command(subcommand)]
@@ -83,8 +84,8 @@ struct StoreOptions {
     /// The address for the other data nodes. The default is a free port on the node's host
     #[arg(long)]
     peers: Option<String>,
-    /// Permits replication beyond loopback without --key. Anybody who reaches the port can then
-    /// make the store lose blobs
+    /// Permits addresses beyond loopback without --key. Anybody who reaches them can then read and
+    /// write all blobs, and make the store lose blobs
     #[arg(long)]
     open_access: bool,
     /// The address for /livez, /readyz and /metrics
@@ -119,15 +120,16 @@ fn main() -> anyhow::Result<ExitCode> {
             run(run_controller(NodeId(id), directory, &controllers, key, bootstrap))
         }
         Command::Node { id, directory, address, disk, rack, options } => {
+            let tls = security.tls().cloned();
             let mut spec = BrokerSpec::new(NodeId(id), directory, &controllers)?
                 .with_client_security(security);
             spec.rack = rack;
-            run(run_node(spec.with_label("disk", disk), &address, options))
+            run(run_node(spec.with_label("disk", disk), &address, tls, options))
         }
         Command::Watch => run(watch(observer)),
         Command::Client(command) => run(async {
-            let manager = ManagerClient::new(&controllers)?.with_client_security(security);
-            let client = run_client(command, manager, observer);
+            let manager = ManagerClient::new(&controllers)?.with_client_security(security.clone());
+            let client = run_client(command, manager, observer, security);
             let result = timeout(Duration::from_secs(15), client).await;
             result.context("the command has not succeeded, but may still take effect")?
         }),
@@ -159,9 +161,8 @@ async fn run_controller(
     spec.config.rebalance = true;
 
     if let Some(key) = key {
-        let super_users = ["CN=controller", "CN=admin"].map(Principal::user);
         spec = spec.with_tls_files(key, AUTHORITY_FILE)?;
-        spec.config.authorizer = Some(AuthorizerConfig::new(super_users));
+        spec.config.authorizer = Some(authorizer_config());
         spec.config.plugins = plugins().with_manager_acl_topic("quorate:manager");
     }
 
@@ -171,7 +172,12 @@ async fn run_controller(
     Ok(controller.shutdown().await?)
 }
 
-async fn run_node(spec: BrokerSpec, address: &str, options: StoreOptions) -> anyhow::Result<()> {
+async fn run_node(
+    spec: BrokerSpec,
+    address: &str,
+    tls: Option<ClientTls>,
+    options: StoreOptions,
+) -> anyhow::Result<()> {
     // The other nodes find this address in the metadata, so its port may change with each start.
     let host = address.parse::<Address>()?.host;
     let peers = options.peers.unwrap_or_else(|| Address::new(host, 0).to_string());
@@ -187,7 +193,7 @@ async fn run_node(spec: BrokerSpec, address: &str, options: StoreOptions) -> any
         config = config.with_http_server(HttpServer::bind(&http)?);
     }
 
-    let broker = node::start(spec, config, address).await?;
+    let broker = node::start(spec, config, address, tls, options.open_access).await?;
     wait_for_stop(broker.stopped()).await?;
     Ok(broker.shutdown().await?)
 }
@@ -207,9 +213,10 @@ async fn run_client(
     command: ClientCommand,
     manager: ManagerClient<Buckets>,
     observer: ObserverSpec,
+    security: ClientSecurity,
 ) -> anyhow::Result<()> {
     let routes = Routes::start(observer).await?;
-    let mut client = Client::new(routes.clone());
+    let mut client = Client::new(routes.clone()).with_client_security(security);
     match command {
         ClientCommand::Create { bucket, expires_at } => {
             let expires_at = expires_at.map(WallTime);

@@ -1,5 +1,5 @@
-//! The protocol between clients and data nodes: frames of CBOR on TCP, each after its length. A
-//! connection carries one request at a time.
+//! The protocol between clients and data nodes: frames of CBOR on TCP or TLS, each after its
+//! length. A connection carries one request at a time.
 
 use anyhow::ensure;
 use bytes::Bytes;
@@ -8,8 +8,7 @@ use quorate::store::{Entry, Freshness, StoreError, Token, WriteId};
 use quorate::types::Offset;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 pub const MAX_BLOB_BYTES: usize = 1 << 20;
 
@@ -27,19 +26,25 @@ pub enum Response {
     Stored(Token),
     Blobs(Vec<Entry>),
     TooLarge,
+    Denied,
     Refused(StoreError),
 }
 
-pub async fn send(socket: &mut TcpStream, message: &impl Serialize) -> anyhow::Result<()> {
+/// A `TcpStream` or a `TlsStream`.
+pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+
+pub async fn send(socket: &mut impl Socket, message: &impl Serialize) -> anyhow::Result<()> {
     let mut body = Vec::new();
     ciborium::into_writer(message, &mut body)?;
 
     let length = u32::try_from(body.len())?.to_be_bytes();
     socket.write_all(&[&length[..], &body].concat()).await?;
-    Ok(())
+    Ok(socket.flush().await?)
 }
 
-pub async fn receive<T: DeserializeOwned>(socket: &mut TcpStream) -> anyhow::Result<T> {
+pub async fn receive<T: DeserializeOwned>(socket: &mut impl Socket) -> anyhow::Result<T> {
     let length = socket.read_u32().await? as usize;
     ensure!(length <= MAX_FRAME_BYTES, "a frame of {length} bytes is too large");
 

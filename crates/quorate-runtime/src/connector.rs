@@ -148,7 +148,7 @@ impl Connector {
         let stream = connect_tcp(to).await?;
         set_nodelay(&stream);
         Ok(match &self.tls {
-            Some(tls) => ConnectionStream::Encrypted(tls.connect(&to.host, stream).await?),
+            Some(tls) => ConnectionStream::Encrypted(tls.connect(&to.host, stream).await?.0),
             None => ConnectionStream::Plain(stream),
         })
     }

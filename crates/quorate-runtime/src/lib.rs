@@ -144,6 +144,7 @@ pub use bootstrap_directory::{
     BootstrapDirectory, empty_cluster_id, read_cluster_id, restored_cluster_id,
 };
 pub use clock::Clock;
+pub use connection::EncryptedStream;
 pub use connector::ClientSecurity;
 pub use framed_stream::{FramedStream, StreamMemory};
 pub use limits::{ConnectionQuotaConfig, Limits, ListenerQuotas};
@@ -153,6 +154,6 @@ pub use messages::{MessageReceiver, MessageSender, message_channel};
 pub use node_handle::{
     ListenerSocket, MetricsReader, NodeError, NodeHandle, OnEvent, RuntimeConfig, Sockets,
 };
-pub use peer_stream::{FrameReader, FrameWriter, PeerStream};
+pub use peer_stream::{FrameReader, FrameWriter, PeerSocket, PeerStream};
 pub use rng::{os_random_bytes, os_seeded_rng};
 pub use start_error::{DirectoryError, StartError};

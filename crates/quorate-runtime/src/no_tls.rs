@@ -78,11 +78,7 @@ impl ClientTls {
         match *self {}
     }
 
-    pub(crate) async fn connect_to_peer(
-        &self,
-        _host: &str,
-        _stream: TcpStream,
-    ) -> io::Result<(Box<dyn EncryptedStream>, Option<String>)> {
+    pub(crate) fn without_host_name_check(&self) -> io::Result<ClientTls> {
         match *self {}
     }
 
@@ -90,7 +86,7 @@ impl ClientTls {
         &self,
         _host: &str,
         _stream: TcpStream,
-    ) -> io::Result<Box<dyn EncryptedStream>> {
+    ) -> io::Result<(Box<dyn EncryptedStream>, Option<String>)> {
         match *self {}
     }
 }

@@ -18,6 +18,47 @@ use crate::tls::ClientTls;
 /// The size of small reads, and of the writes that small frames share.
 const BUFFER_BYTES: usize = 64 << 10;
 
+/// A connection after its handshake, if it has TLS.
+pub struct PeerSocket {
+    /// The bytes.
+    pub stream: Box<dyn EncryptedStream>,
+    /// The subject of the peer's certificate, if the connection has TLS.
+    pub subject: Option<String>,
+}
+
+impl PeerSocket {
+    /// Performs the client's side of the handshake with `host`.
+    ///
+    /// # Errors
+    /// If the handshake fails.
+    pub async fn connect(
+        socket: TcpStream,
+        host: &str,
+        tls: Option<&ClientTls>,
+    ) -> io::Result<PeerSocket> {
+        set_nodelay(&socket);
+        let (stream, subject) = match tls {
+            Some(tls) => tls.connect(host, socket).await?,
+            None => (Box::new(socket) as _, None),
+        };
+        Ok(PeerSocket { stream, subject })
+    }
+
+    /// Performs the server's side of the handshake, which requires a certificate. The node presents
+    /// the certificate that `tls` has for its own connections.
+    ///
+    /// # Errors
+    /// If the handshake fails.
+    pub async fn accept(socket: TcpStream, tls: Option<&ClientTls>) -> io::Result<PeerSocket> {
+        set_nodelay(&socket);
+        let (stream, subject) = match tls {
+            Some(tls) => tls.peer_listener()?.accept(socket, false).await?,
+            None => (Box::new(socket) as _, None),
+        };
+        Ok(PeerSocket { stream, subject })
+    }
+}
+
 /// A new connection, in halves that work independently.
 pub struct PeerStream {
     /// The receiving half.
@@ -37,27 +78,19 @@ impl PeerStream {
     /// # Errors
     /// If the node cannot be reached, or the handshake fails.
     pub async fn connect(address: &Address, tls: Option<&ClientTls>) -> io::Result<PeerStream> {
+        let tls = tls.map(ClientTls::without_host_name_check).transpose()?;
         let socket = connect_tcp(address).await?;
-        set_nodelay(&socket);
         let ip = socket.peer_addr()?.ip();
-        Ok(match tls {
-            Some(tls) => PeerStream::new(tls.connect_to_peer(&address.host, socket).await?, ip),
-            None => PeerStream::new((Box::new(socket), None), ip),
-        })
+        Ok(PeerStream::new(PeerSocket::connect(socket, &address.host, tls.as_ref()).await?, ip))
     }
 
-    /// The other side of [`connect`](Self::connect). The node presents the certificate that `tls`
-    /// has for its own connections.
+    /// The other side of [`connect`](Self::connect); see [`PeerSocket::accept`].
     ///
     /// # Errors
     /// If the handshake fails.
     pub async fn accept(socket: TcpStream, tls: Option<&ClientTls>) -> io::Result<PeerStream> {
-        set_nodelay(&socket);
         let ip = socket.peer_addr()?.ip();
-        Ok(match tls {
-            Some(tls) => PeerStream::new(tls.peer_listener()?.accept(socket, false).await?, ip),
-            None => PeerStream::new((Box::new(socket), None), ip),
-        })
+        Ok(PeerStream::new(PeerSocket::accept(socket, tls).await?, ip))
     }
 
     /// Checks that [`accept`](Self::accept) can use these settings.
@@ -68,10 +101,7 @@ impl PeerStream {
         tls.peer_listener().map(drop)
     }
 
-    fn new(
-        (stream, subject): (Box<dyn EncryptedStream>, Option<String>),
-        ip: IpAddr,
-    ) -> PeerStream {
+    fn new(PeerSocket { stream, subject }: PeerSocket, ip: IpAddr) -> PeerStream {
         let (reader, writer) = tokio::io::split(stream);
         PeerStream {
             reader: FrameReader { stream: reader, buffer: BytesMut::new() },

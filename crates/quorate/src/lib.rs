@@ -165,6 +165,8 @@ pub mod shards;
 mod stock_logs;
 #[cfg(feature = "store")]
 pub mod store;
+#[cfg(feature = "tls")]
+mod tls_stream;
 
 #[cfg(feature = "tls")]
 pub use certificates::CertificateError;
@@ -260,8 +262,8 @@ pub mod sasl {
     };
 }
 
-/// TLS settings for a [listener](ListenerSecurity) and for a [client](ClientSecurity). This module
-/// needs the feature `tls`.
+/// TLS settings for a [listener](ListenerSecurity) and for a [client](ClientSecurity), and mutual
+/// TLS [on your own sockets](tls::TlsStream). This module needs the feature `tls`.
 #[cfg(feature = "tls")]
 pub mod tls {
     #[doc(inline)]
@@ -271,6 +273,7 @@ pub mod tls {
     };
 
     pub use crate::certificates::watch_pem_files;
+    pub use crate::tls_stream::TlsStream;
 }
 
 /// For `quorate topics elect`. This module can change in any release.

@@ -26,7 +26,7 @@ use crate::common::{ChildGuard, TIMEOUT, program, signal};
 
 #[allow(dead_code, reason = "only its tests and its client run here")]
 #[path = "../../blob_store/main.rs"]
-mod store;
+pub(crate) mod store;
 
 mod damage;
 mod full_disks;

@@ -109,6 +109,8 @@ fn the_guide_has_the_code_of_its_example() {
 
     let excerpt = unindent(code_block("rust,ignore", "BrokerSpec"));
     assert!(unindent(include_str!("../../blob_store/main.rs")).contains(&excerpt), "{excerpt}");
+    let excerpt = unindent(code_block("rust,ignore", "TlsStream"));
+    assert!(unindent(include_str!("../../blob_store/node.rs")).contains(&excerpt), "{excerpt}");
 }
 
 #[test]
@@ -196,6 +198,7 @@ fn a_data_node_runs_with_the_permission_of_its_own_id() {
     for line in code_block("sh", "put photos").lines() {
         deployment.assert_succeeds(&adapt(line));
     }
+    tokio::runtime::Runtime::new().unwrap().block_on(only_permitted_clients_read(&deployment));
 
     let denied = "CLUSTER_AUTHORIZATION_FAILED";
     deployment.assert_fails(&adapt("blob_store --key tls/node-11.pem create stolen"), denied);
@@ -203,4 +206,64 @@ fn a_data_node_runs_with_the_permission_of_its_own_id() {
     deployment.start(&with_id(&adapt(node), 14));
     deployment.wait_for_output("Write on the topic quorate:broker:ID");
     assert!(!deployment.output().contains("broker 14 registered"));
+}
+
+/// Reads the guide's blob from its leader, as a client that has learned where the blob is.
+#[cfg(feature = "blob-store")]
+async fn only_permitted_clients_read(deployment: &Deployment) {
+    use std::assert_matches;
+
+    use quorate::ObserverSpec;
+    use quorate::routing::Routes;
+    use quorate::store::{Freshness, WriteIds};
+    use quorate::types::Offset;
+
+    use crate::blob_store::store::client::Client;
+    use crate::blob_store::store::protocol::{Request, Response};
+
+    let security = |name: Option<&str>| {
+        let file = |name| deployment.directory.path().join(format!("tls/{name}.pem"));
+        quorate::tls::watch_pem_files(file("ca"), name.map(file).as_deref()).unwrap()
+    };
+    let observer = ObserverSpec::new(&deployment.controllers).unwrap();
+    let routes = Routes::start(observer.with_client_security(security(Some("client"))));
+    let routes = routes.await.unwrap();
+    let route = routes.owner("photos", 0).await.unwrap();
+    let partition = route.partition();
+    let read =
+        Request::Read { partition, freshness: Freshness::Any, from: Offset(0), max_bytes: 1 };
+
+    let response = Client::new(routes.clone()).call_node(&route.address, &read).await;
+    assert!(response.is_err(), "{response:?}");
+
+    let call = async |name, request| {
+        let client = Client::new(routes.clone()).with_client_security(security(name));
+        client.call_node(&route.address, request).await
+    };
+    assert!(call(None, &read).await.is_err());
+    assert_matches!(call(Some("client"), &read).await, Ok(Response::Blobs(_)));
+
+    // The authority has signed this certificate too, but it has no ACL for the bucket.
+    let put = Request::Put { partition, id: WriteIds::new().next_id(), blob: "forged".into() };
+    for request in [&read, &put] {
+        assert_matches!(call(Some("node-12"), request).await, Ok(Response::Denied));
+    }
+}
+
+#[cfg(feature = "blob-store")]
+#[test]
+fn a_data_node_without_a_certificate_serves_clients_beyond_loopback_only_with_open_access() {
+    let mut deployment = Deployment::new();
+    let ports = PortRange::reserve(1);
+    let address = format!("0.0.0.0:{}", ports.port(0));
+    let node =
+        format!("$STORE --controllers $CONTROLLERS node 11 data {address} ssd --peers 127.0.0.1:0");
+    deployment.start(&node);
+    deployment.wait_for_output("--open-access");
+    assert!(!deployment.children[0].wait().unwrap().success());
+    assert!(!deployment.directory.path().join("data").exists());
+
+    // This node gets as far as its directory, and then waits for the controllers.
+    deployment.start(&format!("{node} --open-access"));
+    deployment.wait_for_output("controller");
 }

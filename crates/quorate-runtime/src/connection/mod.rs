@@ -103,7 +103,7 @@ pub(crate) enum ConnectionStream {
 }
 
 /// A stream with TLS.
-pub(crate) trait EncryptedStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+pub trait EncryptedStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> EncryptedStream for T {}
 

@@ -11,19 +11,24 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::ClientTls;
+use super::{ClientTls, certificate_subject};
 use crate::connection::EncryptedStream;
 
 impl ClientTls {
-    /// Performs the handshake with a host on a new connection.
+    /// Performs the handshake with a host on a new connection. Returns the subject of the host's
+    /// certificate too.
     pub(crate) async fn connect(
         &self,
         host: &str,
         stream: TcpStream,
-    ) -> io::Result<Box<dyn EncryptedStream>> {
+    ) -> io::Result<(Box<dyn EncryptedStream>, Option<String>)> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let connector = TlsConnector::from(self.0.current().config.clone());
-        Ok(Box::new(connector.connect(name, stream).await?))
+        let stream = connector.connect(name, stream).await?;
+
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let subject = certificate.and_then(certificate_subject);
+        Ok((Box::new(stream), subject))
     }
 
     /// The configuration for other clients. Each of their new connections uses the key and the

@@ -35,3 +35,4 @@ mod slow_plugins;
 mod specs;
 mod store;
 mod tls;
+mod tls_stream;
