@@ -358,9 +358,9 @@ impl Client {
         self.send_attempts::<R, _>(|_| request, is_transient).await
     }
 
-    /// Like [`send_with_retries`](Self::send_with_retries), but builds the request for each attempt.
-    /// The argument of `request` is the number of earlier attempts that have had no response. Such
-    /// an attempt may still reach a controller later.
+    /// Like [`send_with_retries`](Self::send_with_retries), but builds each attempt's request. The
+    /// argument of `request` is the number of earlier attempts that have had no response. Such an
+    /// attempt may still reach a controller later.
     ///
     /// # Errors
     /// As for `send_with_retries`.
