@@ -61,6 +61,9 @@ pub struct StoreOptions {
     /// Responds without checking that it still owns the shard, so reads can be stale
     #[arg(long)]
     pub without_confirmation: bool,
+    /// Lets anybody who reaches this worker read and write all keys, also beyond loopback
+    #[arg(long)]
+    pub open_access: bool,
     /// Makes each warm-up this much slower
     #[arg(long, default_value_t = 0)]
     pub prepare_seconds: u64,
@@ -355,6 +358,12 @@ pub async fn run_worker(
     options: StoreOptions,
 ) -> anyhow::Result<()> {
     let listener = TcpListener::bind(address).await.with_context(|| address.to_owned())?;
+    anyhow::ensure!(
+        options.open_access || listener.local_addr()?.ip().to_canonical().is_loopback(),
+        "anybody who reaches {address} could read and write all keys; if only trusted machines \
+         reach the port, pass --open-access"
+    );
+
     let spec = spec.with_address(listener.local_addr()?.to_string());
     let mut stop = pin!(stop_signal());
     let worker = tokio::select! {

@@ -486,6 +486,17 @@ fn a_mistyped_directory_or_a_lost_file_is_not_taken_for_a_new_shard() {
 }
 
 #[test]
+fn a_worker_listens_beyond_loopback_only_with_open_access() {
+    let site = StoreDeployment { directory: TempDir::new().unwrap(), ports: PortRange::reserve(6) };
+    let _controllers = site.start_controllers("disks", &["--bootstrap"]);
+
+    let worker = site.start(&["worker", "0.0.0.0:0", "shared"]);
+    wait_until("the refusal", || {
+        fs::read_to_string(worker.stdout.with_extension("log")).unwrap().contains("--open-access")
+    });
+}
+
+#[test]
 fn controllers_that_lack_a_store_adopt_it_above_its_fences_unless_it_was_deleted() {
     let site = StoreDeployment { directory: TempDir::new().unwrap(), ports: PortRange::reserve(6) };
     let start = |disks: &str| {
