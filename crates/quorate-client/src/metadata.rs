@@ -1,6 +1,6 @@
 //! The metadata of a client, and when it requests an update.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_protocol::messages::metadata::{MetadataRequestTopic, MetadataResponseTopic};
@@ -394,9 +394,9 @@ impl ClientMetadata {
 
     /// Keeps the topics that a partial response does not contain.
     fn keep_other_topics(&self, response: &MetadataResponse, next: &mut ClusterSnapshot) {
-        let is_in_response =
-            |name: &str| response.topics.iter().any(|topic| topic.name.as_deref() == Some(name));
-        let keep = |name: &Arc<str>| self.topics.contains(name) && !is_in_response(name);
+        let in_response: BTreeSet<&str> =
+            response.topics.iter().filter_map(|topic| topic.name.as_deref()).collect();
+        let keep = |name: &Arc<str>| self.topics.contains(name) && !in_response.contains(&**name);
 
         next.topics = self
             .snapshot
@@ -406,9 +406,8 @@ impl ClientMetadata {
             .map(|(name, topic)| (name.clone(), topic.clone()))
             .collect();
 
-        let names = |set: &std::collections::BTreeSet<Arc<str>>| {
-            set.iter().filter(|name| keep(name)).cloned().collect()
-        };
+        let names =
+            |set: &BTreeSet<Arc<str>>| set.iter().filter(|name| keep(name)).cloned().collect();
         next.unauthorized_topics = names(&self.snapshot.unauthorized_topics);
         next.invalid_topics = names(&self.snapshot.invalid_topics);
     }

@@ -43,6 +43,30 @@ fn a_new_topic_is_requested_at_once_and_alone() {
 }
 
 #[test]
+#[allow(clippy::disallowed_methods)] // It compares two durations of the same run.
+fn a_partial_update_takes_about_as_long_as_a_full_update() {
+    let mut client = client();
+    let mut update = |prefix: &str| {
+        let names: Vec<String> = (0..15_000).map(|number| format!("{prefix}-{number}")).collect();
+        for name in &names {
+            client.add_topic(at(0), name);
+        }
+        let topics = names.iter().map(|name| topic(name, 1, &[])).collect();
+
+        let start = std::time::Instant::now();
+        let request = respond_to_next_request(&mut client, 0, topics);
+        assert_eq!(requested_topics(&request).unwrap().len(), names.len());
+        start.elapsed()
+    };
+
+    // Searching the response for each known topic takes a hundred times as long.
+    let full = update("old");
+    let partial = update("new");
+    assert!(partial < full * 10 + std::time::Duration::from_millis(500), "{partial:?}, {full:?}");
+    assert_eq!(client.snapshot().topics.len(), 30_000);
+}
+
+#[test]
 fn a_topic_added_after_a_request_is_requested_next() {
     let mut client = client();
     client.add_topic(at(0), "orders");
