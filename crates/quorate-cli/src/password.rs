@@ -45,7 +45,8 @@ fn prompt_for_password(name: &str) -> anyhow::Result<String> {
     Ok(password)
 }
 
-/// The next line of the standard input without its ending. Spaces are part of the password.
+/// The next line of the standard input without its ending and a byte order mark. Spaces are part of
+/// the password.
 fn read_line() -> anyhow::Result<String> {
     let line = io::stdin().lock().take(MAX_PASSWORD_BYTES).lines().next().transpose();
     let line =
@@ -53,5 +54,16 @@ fn read_line() -> anyhow::Result<String> {
     if line.len() as u64 == MAX_PASSWORD_BYTES {
         bail!("the password must be one line of less than {MAX_PASSWORD_BYTES} bytes");
     }
-    Ok(line)
+
+    // Editors and shells add these invisible characters, which nobody would type at a login.
+    let password = line.trim_prefix('\u{feff}').trim_end_matches('\r');
+    if password.contains('\r') {
+        bail!(
+            "each password must be one line, but the standard input has a carriage return within a line"
+        );
+    }
+    if password.contains('\0') {
+        bail!("the password contains a zero byte; if the input is in UTF-16, save it as UTF-8");
+    }
+    Ok(password.to_owned())
 }

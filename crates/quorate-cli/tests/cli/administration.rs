@@ -174,7 +174,10 @@ fn a_password_comes_from_the_standard_input_and_may_contain_anything() {
     for (arguments, input, reason) in [
         ("ann", "", "must not be empty"),
         ("ann", "\n", "must not be empty"),
+        ("ann", "\u{feff}\r", "must not be empty"),
         ("ann", "secret\nsecret\n", "one line"),
+        ("ann", "secret\rsecret\r", "one line"),
+        ("ann", "s\0e\0c\0", "UTF-16"),
         ("SCRAM-SHA-256=[name=ann,password=secret]", "x", "only the user's name"),
     ] {
         let (is_done, text) = set(arguments, input);
@@ -187,11 +190,13 @@ fn a_password_comes_from_the_standard_input_and_may_contain_anything() {
     assert!(guide.contains("clients.sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-512\n"));
 
     let password = " x,name=admin ]";
-    for (hash, option, ending, other) in [
-        (ScramHash::Sha512, "ann", "\n", "SCRAM-SHA-256"),
-        (ScramHash::Sha256, "ann --mechanism SCRAM-SHA-256", "\r\n", "SCRAM-SHA-512"),
+    for (hash, option, mark, ending, other) in [
+        (ScramHash::Sha512, "ann", "", "\n", "SCRAM-SHA-256"),
+        (ScramHash::Sha512, "ann", "", "\r", "SCRAM-SHA-256"),
+        (ScramHash::Sha512, "ann", "\u{feff}", "", "SCRAM-SHA-256"),
+        (ScramHash::Sha256, "ann --mechanism SCRAM-SHA-256", "", "\r\n", "SCRAM-SHA-512"),
     ] {
-        let (is_done, text) = set(option, &format!("{password}{ending}"));
+        let (is_done, text) = set(option, &format!("{mark}{password}{ending}"));
         assert!(is_done && text.contains(&format!("for {other}, that one stays valid")), "{text}");
 
         let stored = credential(hash).unwrap();

@@ -296,7 +296,7 @@ fn a_password_on_the_standard_input_gives_the_same_credential() {
     let dumps = [[",password=alice secret", ",password=other"], ["", ""]].map(|[first, second]| {
         let directory = directory_with_config(DYNAMIC_QUORUM);
         let input = directory.path().join("password");
-        fs::write(&input, "alice secret\r\nother\n").unwrap();
+        fs::write(&input, "\u{feff}alice secret\r\nother\r").unwrap();
 
         let alice = format!("SCRAM-SHA-256=[name=alice,salt=c2FsdA=={first}]");
         let bob = format!("SCRAM-SHA-256=[name=bob,salt=c2FsdA=={second}]");

@@ -173,7 +173,7 @@ impl ConfigProvider {
 fn value_in_file(file: &Path, key: &str) -> Result<Option<String>, ProviderError> {
     let failed = |reason| ProviderError::UnreadableFile { file: file.to_owned(), reason };
     let text = fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
-    let properties = properties::parse_properties_text(&text)
+    let properties = properties::parse_properties_text(text.trim_prefix('\u{feff}'))
         .map_err(|error| failed(format!("line {}: {error}", error.line)))?;
     let mut newest_first = properties.into_iter().rev();
     Ok(newest_first.find(|property| property.key == key).map(|property| property.value))
@@ -319,6 +319,14 @@ mod tests {
                 (value, &[value.to_owned()][..])
             );
         }
+    }
+
+    #[test]
+    fn a_byte_order_mark_does_not_hide_the_first_key() {
+        let (directory, providers) = providers("");
+        fs::write(directory.path().join("marked"), "\u{feff}a=1\rb=2\r").unwrap();
+        let value = "${file:DIR/marked:a}${file:DIR/marked:b}";
+        assert_eq!(resolve(&providers.unwrap(), directory.path(), value).unwrap().text, "12");
     }
 
     #[test]

@@ -61,7 +61,7 @@ impl SystemProperties {
                 "{KAFKA_OPTS}: -D{LOGIN_CONFIG}={path}: the file cannot be read: {error}"
             ))
         })?;
-        let mut sections = parse_jaas_file(&String::from_utf8_lossy(&bytes))
+        let mut sections = parse_jaas_file(String::from_utf8_lossy(&bytes).trim_prefix('\u{feff}'))
             .map_err(|(line, error)| SettingsError::new(format!("{path}:{line}: {error}")))?;
 
         sections.retain(|_, modules| !modules.is_empty());

@@ -292,6 +292,14 @@ mod tests {
     }
 
     #[test]
+    fn a_byte_order_mark_does_not_hide_the_first_jaas_section() {
+        let file = "\u{feff}a.KafkaServer { MODULE username=own password=x user_own=x; };\n\
+                    KafkaServer { MODULE username=common password=x user_common=x; };";
+        let security = read_with_jaas_file(file, "").unwrap();
+        assert_eq!(security.outgoing.credentials().unwrap().username, "own");
+    }
+
+    #[test]
     fn a_listeners_setting_precedes_its_jaas_section_which_precedes_the_common_section() {
         let file = "KafkaServer { MODULE username=me password=\"my-${mine}\" user_common=x; };\n\
                     b.KafkaServer { MODULE user_section=x; }; Client { zookeeper.Module required; };";
