@@ -66,7 +66,7 @@ impl ControllerSettings {
         let quorum = read_quorum(settings, node, &listeners[0].endpoint.name, roles)?;
         advertise_voter_address(&mut listeners[0], &quorum, node);
         check_directory_is_set(settings)?;
-        let (metadata_log_dir, log_dirs) = read_directories(settings);
+        let (metadata_log_dir, log_dirs) = read_directories(settings, roles);
 
         related_settings::check_related_settings(settings)?;
         check_failed_authentication_delay(settings)?;
@@ -287,8 +287,15 @@ pub(super) fn read_data_directories(settings: &Settings) -> Vec<PathBuf> {
 }
 
 /// The directory of the metadata log, and all log directories.
-pub(super) fn read_directories(settings: &Settings) -> (PathBuf, Vec<PathBuf>) {
-    let mut dirs = read_data_directories(settings);
+pub(super) fn read_directories(
+    settings: &Settings,
+    roles: ProcessRoles,
+) -> (PathBuf, Vec<PathBuf>) {
+    // A controller stores nothing else, so it must not depend on the default directory as well.
+    let has_data_directory = settings.is_set("log.dirs") || settings.is_set("log.dir");
+    let needs_none = roles == ProcessRoles::Controller && !has_data_directory;
+    let mut dirs = if needs_none { Vec::new() } else { read_data_directories(settings) };
+
     let first = dirs.first().cloned().unwrap_or_else(|| "/tmp/kafka-logs".into());
     let metadata = settings.text_value("metadata.log.dir").map_or(first, PathBuf::from);
     dirs.push(metadata.clone());
@@ -325,6 +332,23 @@ mod tests {
         assert_eq!(read.quorum.bootstrap_servers[1], Address::new("other", 9094));
         assert_eq!(read.metadata_log_dir, Path::new("/data/b"));
         assert_eq!(read.log_dirs, [Path::new("/data/a"), Path::new("/data/b")]);
+    }
+
+    #[test]
+    fn the_metadata_directory_replaces_the_default_directory() {
+        for (more, expected) in [
+            ("", &["/meta"][..]),
+            ("log.dirs=/data", &["/data", "/meta"]),
+            ("log.dir=/data", &["/data", "/meta"]),
+        ] {
+            let directories = format!("metadata.log.dir=/meta\n{more}");
+            let text = DYNAMIC_QUORUM.replace("log.dirs=/data/b,/data/a", &directories);
+            let expected: Vec<_> = expected.iter().map(Path::new).collect();
+            assert_eq!(controller(&text).unwrap().log_dirs, expected);
+
+            let node = crate::settings::NodeSettings::new(&Settings::from_text(&text).unwrap());
+            assert_eq!(node.unwrap().log_dirs, expected);
+        }
     }
 
     #[test]

@@ -67,7 +67,7 @@ impl NodeSettings {
             (controller.node, controller.listeners.into_iter().next(), controller.quorum)
         };
 
-        let (metadata_log_dir, log_dirs) = read_directories(settings);
+        let (metadata_log_dir, log_dirs) = read_directories(settings, roles);
         let is_broker = roles != ProcessRoles::Controller;
         Ok(NodeSettings {
             node,
