@@ -124,6 +124,14 @@ impl Format {
             settings.check_open_access()?;
         }
 
+        // An existing quorum with SCRAM must still be able to replace a disk.
+        if let Some(listener) = &node.controller_listener
+            && !self.no_initial_controllers
+            && unformatted.contains(&&*node.metadata_log_dir)
+        {
+            settings.check_controller_mechanism(listener)?;
+        }
+
         // This comes last, because it may ask for passwords.
         let mut passwords = PasswordReader::default();
         let records = scram::scram_records(&self.add_scram, version, |user| passwords.read(user))?;

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use crate::process::{Process, free_port, wait_until};
 use crate::{crate_directory, run_quorate};
 
 const CLUSTER_ID: &str = "mTGiFOYvQA-l7MVmesF4UQ";
@@ -250,6 +251,77 @@ fn a_file_without_a_log_directory_is_refused() {
         assert_eq!(code, Some(1), "{text}");
         assert!(text.contains("set log.dirs"), "{text}");
     }
+}
+
+#[test]
+fn a_controller_needs_only_its_metadata_directory() {
+    let address = format!("localhost:{}", free_port());
+    let directory = directory_with_config(&format!(
+        "controller.quorum.bootstrap.servers={address}\nlisteners=CONTROLLER://{address}"
+    ));
+    let file = directory.path().join("c.properties");
+    let text = fs::read_to_string(&file).unwrap();
+    fs::write(file, text.replace("log.dirs=one,two", "metadata.log.dir=one")).unwrap();
+
+    let (code, text) = run_format(directory.path(), &["--standalone"]);
+    assert_eq!((code, text.matches("Formatting").count()), (Some(0), 1), "{text}");
+
+    let process = Process::start(directory.path(), "c.properties", &[]);
+    let health = ["health", "--bootstrap-controller", &address];
+    let is_healthy = || run_quorate(directory.path(), &health).status.success();
+    assert!(wait_until(is_healthy), "{}", process.log());
+}
+
+const SCRAM_BETWEEN_CONTROLLERS: &str = "listener.security.protocol.map=CONTROLLER:SASL_PLAINTEXT\n\
+    sasl.mechanism.controller.protocol=SCRAM-SHA-512\nsasl.enabled.mechanisms=SCRAM-SHA-512\n\
+    listener.name.controller.scram-sha-512.sasl.jaas.config=\
+    org.apache.kafka.common.security.scram.ScramLoginModule required username=a password=b;\n";
+
+#[test]
+fn scram_between_controllers_is_refused_unless_the_quorum_exists() {
+    let unused = "sasl.mechanism.controller.protocol=SCRAM-SHA-512";
+    for (quorum, security, options, is_refused) in [
+        (DYNAMIC_QUORUM, SCRAM_BETWEEN_CONTROLLERS, &["--standalone"][..], true),
+        (DYNAMIC_QUORUM, SCRAM_BETWEEN_CONTROLLERS, &["--initial-controllers", VOTERS], true),
+        (STATIC_QUORUM, SCRAM_BETWEEN_CONTROLLERS, &[], true),
+        (DYNAMIC_QUORUM, SCRAM_BETWEEN_CONTROLLERS, &["--no-initial-controllers"], false),
+        (STATIC_QUORUM, SCRAM_BETWEEN_CONTROLLERS, &["--no-initial-controllers"], false),
+        (DYNAMIC_QUORUM, unused, &["--standalone"], false),
+    ] {
+        let directory = directory_with_config(&format!("{quorum}\n{security}"));
+        let (code, text) = run_format(directory.path(), options);
+        assert_eq!(code, Some(i32::from(is_refused)), "{options:?}: {text}");
+        assert_eq!(text.contains("use PLAIN or certificates"), is_refused, "{text}");
+        assert_eq!(directory.path().join("one").exists(), !is_refused);
+    }
+}
+
+#[test]
+fn scram_between_the_controllers_of_an_existing_quorum_is_a_problem() {
+    let address = format!("localhost:{}", free_port());
+    let directory = directory_with_config(&format!(
+        "controller.quorum.bootstrap.servers={address}\nlisteners=CONTROLLER://{address}"
+    ));
+    let path = directory.path();
+    let (code, text) = run_format(path, &["-s", "-S", "SCRAM-SHA-512=[name=a,password=b]"]);
+    assert_eq!(code, Some(0), "{text}");
+
+    // A start script runs the command again.
+    let file = path.join("c.properties");
+    fs::write(&file, fs::read_to_string(&file).unwrap() + SCRAM_BETWEEN_CONTROLLERS).unwrap();
+    assert_eq!(run_format(path, &["-s", "--ignore-formatted"]).0, Some(0));
+    let process = Process::start(path, "c.properties", &[]);
+
+    let login = "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=SCRAM-SHA-512\nsasl.jaas.config=\
+        org.apache.kafka.common.security.scram.ScramLoginModule required username=a password=b;";
+    fs::write(path.join("login"), login).unwrap();
+    let health = |option: &str| {
+        let command = format!("health --bootstrap-controller {address} --command-config login");
+        let arguments: Vec<_> = command.split(' ').chain(option.split_whitespace()).collect();
+        String::from_utf8(run_quorate(path, &arguments).stdout).unwrap()
+    };
+    assert!(wait_until(|| health("").contains("Leader: 1")), "{}", process.log());
+    assert!(health("--json").contains("scramBetweenControllers"), "{}", health(""));
 }
 
 #[test]

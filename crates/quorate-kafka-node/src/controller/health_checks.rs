@@ -43,8 +43,9 @@ use crate::health::{
     HealthReport, HealthRequest, LowMinIsrScan, MAX_EXAMPLES, MIN_INSYNC_REPLICAS, MetadataReport,
     Outage, PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes, balancer_problems,
     broker_problems, certificate_problems, default_min_isr, format_count, lookup_problem,
-    quorum_problems, refused_brokers_problem, slow_controller_problems, split_brain_problem,
-    storage_problems, unknown_voters_problem, version_notes, wrong_address_problem,
+    quorum_problems, refused_brokers_problem, scram_problem, slow_controller_problems,
+    split_brain_problem, storage_problems, unknown_voters_problem, version_notes,
+    wrong_address_problem,
 };
 
 /// About 0.3 ms of work, or 3 ms if each partition is a topic with its own configuration.
@@ -77,6 +78,7 @@ pub(super) struct CheckedNode<'a> {
     pub(super) published: &'a PublishedState,
     pub(super) split_brain: &'a SplitBrainDetector,
     pub(super) incarnation_id: Uuid,
+    pub(super) logs_in_with_scram: bool,
     pub(super) connections: &'a mut AcceptedConnections,
 }
 
@@ -483,6 +485,7 @@ impl CheckedNode<'_> {
         own_problems.extend(lookup_problem(node, &self.replica.quorum.lookup_problems()));
         let wrong_addresses = self.replica.quorum.raft().wrong_addresses();
         own_problems.extend(wrong_addresses.iter().map(wrong_address_problem));
+        own_problems.extend(self.logs_in_with_scram.then(|| scram_problem(node)));
         let refused = self.replica.quorum.refused_brokers(now.mono);
         own_problems.extend(refused_brokers_problem(&self.published.image, refused));
 

@@ -46,7 +46,7 @@ use quorate_node::quorum::{Quorum, QuorumConfig};
 use quorate_node::replica::{Replica, ReplicaEvent};
 use quorate_protocol::messages::ApiKey;
 use quorate_raft::{PersistentState, PersistentStateError};
-use quorate_sasl::Nonces;
+use quorate_sasl::{Mechanism, Nonces};
 use quorate_types::{MonoTime, Offset, Rng};
 
 use self::authentication::Authenticator;
@@ -105,6 +105,7 @@ pub struct ControllerNode {
 
     /// What peers with an empty directory are told, and the name of the listener on which they ask.
     status: Option<(NodeStatus, String)>,
+    logs_in_with_scram: bool,
     is_stopping: bool,
     events: EventQueue,
     outputs: VecDeque<NodeOutput>,
@@ -141,6 +142,9 @@ impl ControllerNode {
 
         let mut nonces = Nonces::new(config.security.nonce_key);
         let credentials = config.security.outbound_credentials;
+        let logs_in_with_scram = credentials
+            .as_ref()
+            .is_some_and(|login| matches!(login.mechanism, Mechanism::Scram(_)));
         let quorum = config.quorum;
         let engine = config.engine;
 
@@ -180,6 +184,7 @@ impl ControllerNode {
             crash_detector,
             reachability: WorkerReachability::new(now.mono),
             status: None,
+            logs_in_with_scram,
             is_stopping: false,
             events,
             outputs,
@@ -246,6 +251,7 @@ impl ControllerNode {
             published: &self.published,
             split_brain: &self.split_brain,
             incarnation_id: self.registration.incarnation_id(),
+            logs_in_with_scram: self.logs_in_with_scram,
             connections: &mut self.clients.connections,
         };
         (&mut self.health_checks, node)

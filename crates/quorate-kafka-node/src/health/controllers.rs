@@ -41,6 +41,20 @@ pub(crate) fn unknown_voters_problem(node: NodeId) -> Problem {
     }
 }
 
+/// Why SCRAM must not be the mechanism between controllers, and what to use instead.
+pub const SCRAM_BETWEEN_CONTROLLERS: &str = "the users of SCRAM are part of the metadata, which a \
+    controller reads only once there is a leader, so several voters elect none after all have \
+    stopped; use PLAIN or certificates between controllers";
+
+/// The problem of a controller that logs in to its peers with SCRAM.
+pub(crate) fn scram_problem(node: NodeId) -> Problem {
+    let summary = format!("Controller {node} logs in to other controllers with SCRAM");
+    Problem {
+        detail: Some(SCRAM_BETWEEN_CONTROLLERS.to_owned()),
+        ..Problem::new(ProblemKind::ScramBetweenControllers, Some(node), summary)
+    }
+}
+
 /// The problem of a voter that does not respond at its advertised address.
 pub(crate) fn wrong_address_problem(wrong: &WrongAddress) -> Problem {
     let summary = format!("The advertised address of controller {} does not work", wrong.voter);

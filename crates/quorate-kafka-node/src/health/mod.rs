@@ -38,9 +38,10 @@ pub use quorate_protocol::extensions::{
 use quorate_types::{NodeId, WallTime};
 
 pub use self::balancer::{balancer_notes, balancer_problems};
-pub use self::controllers::{add_controller_problems, storage_problems};
+pub use self::controllers::{SCRAM_BETWEEN_CONTROLLERS, add_controller_problems, storage_problems};
 pub(crate) use self::controllers::{
-    refused_brokers_problem, split_brain_problem, unknown_voters_problem, wrong_address_problem,
+    refused_brokers_problem, scram_problem, split_brain_problem, unknown_voters_problem,
+    wrong_address_problem,
 };
 pub(crate) use self::low_min_isr::LowMinIsrScan;
 pub(crate) use self::partitions::{MIN_INSYNC_REPLICAS, Outage, PartitionScan};

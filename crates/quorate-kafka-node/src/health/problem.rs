@@ -104,6 +104,8 @@ problem_kinds! {
     ExpiringCertificate = "expiringCertificate",
     /// A controller rejects its changed key or trust stores.
     RejectedCertificates = "rejectedCertificates",
+    /// A controller logs in to the others with SCRAM, which needs a leader.
+    ScramBetweenControllers = "scramBetweenControllers",
     /// Something could not be checked.
     Unknown = "unknown",
     /// A broker stores no entries in a directory, because that directory is out of space.

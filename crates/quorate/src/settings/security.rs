@@ -2,6 +2,7 @@
 //! key and certificate files.
 
 use quorate_config::node::file_key;
+use quorate_kafka_node::health::SCRAM_BETWEEN_CONTROLLERS;
 use quorate_runtime::ClientSecurity;
 use quorate_runtime::tls::{ClientTls, ServerTls};
 use quorate_sasl::Mechanism;
@@ -51,15 +52,9 @@ impl SecuritySettings {
             tls_settings::read_client_tls,
         )?;
 
-        let mut warnings = Vec::new();
-        let mechanism = outgoing.credentials().map(|credentials| credentials.mechanism);
-        if let Some(mechanism @ Mechanism::Scram(_)) = mechanism {
-            warnings.push(format!(
-                "controllers authenticate to each other with {mechanism}, but its users are part of the \
-                 metadata, which is not available before a leader is elected; use PLAIN or \
-                 certificates between controllers"
-            ));
-        }
+        // An existing quorum works as long as it has a leader, so it must be able to restart.
+        let scram = settings.check_controller_mechanism(first).err();
+        let warnings = scram.iter().map(ToString::to_string).collect();
 
         let mut security =
             SecuritySettings { listeners, outgoing, warnings, certificate_problems: Vec::new() };
@@ -67,6 +62,25 @@ impl SecuritySettings {
             tls_settings::find_certificate_problems(settings, controller, &security);
         security.warnings.extend(security.certificate_problems.iter().map(ToString::to_string));
         Ok(security)
+    }
+}
+
+impl Settings {
+    /// Checks that controllers can log in to each other on `listener` without a leader.
+    ///
+    /// # Errors
+    /// If they use SCRAM.
+    pub fn check_controller_mechanism(
+        &self,
+        listener: &ListenerSettings,
+    ) -> Result<(), SettingsError> {
+        let settings = self.for_listener(&listener.endpoint.name);
+        let key = sasl::CONTROLLER_MECHANISM;
+        let mechanism = settings.text_value(key).and_then(Mechanism::from_name);
+        if listener.protocol.has_sasl() && matches!(mechanism, Some(Mechanism::Scram(_))) {
+            return Err(settings.setting_error(key, SCRAM_BETWEEN_CONTROLLERS));
+        }
+        Ok(())
     }
 }
 
