@@ -41,6 +41,8 @@ enum VoteDenial {
     LiveLeader,
     #[error("that epoch is implausibly far ahead")]
     EpochTooFar,
+    #[error("this node has lost its log, and has not caught up yet")]
+    Abstaining,
     #[error("this node is {0} in that epoch")]
     Role(Role),
     #[error("this node has voted for {0}")]
@@ -147,6 +149,10 @@ impl<P> Raft<P> {
             return Err(VoteDenial::OwnId);
         }
 
+        if self.is_abstaining() {
+            return Err(VoteDenial::Abstaining);
+        }
+
         // A pre-vote promises nothing, so it can be granted to several candidates and is not saved.
         if vote.pre_vote {
             return self.check_candidate_log(vote.last);
@@ -187,7 +193,7 @@ impl<P> Raft<P> {
 
         // A node with a new disk has lost the votes and the records of its old disk. It has another
         // directory id, and must not vote in the name of the old replica (KIP-853). Static voters
-        // have no directory ids, so nothing protects a static quorum from an emptied disk.
+        // have no directory ids, so they rely on `abstention.rs`.
         if let Some(voter) = vote.voter
             && !voter.matches(self.config.local)
         {
@@ -294,7 +300,7 @@ impl<P> Raft<P> {
     }
 
     pub(crate) fn can_campaign(&self) -> bool {
-        if self.is_outdated_copy() {
+        if self.is_outdated_copy() || self.is_abstaining() {
             return false;
         }
 

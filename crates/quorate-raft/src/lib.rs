@@ -91,7 +91,8 @@
 //! # Invariants
 //! - An epoch has at most one leader. A node never takes back a vote or returns to an earlier
 //!   epoch, even after a restart. This invariant requires disks that keep their data. A dynamic
-//!   quorum (KIP-853) detects a wiped disk by its new directory id, but a static quorum cannot.
+//!   quorum (KIP-853) detects a wiped disk by its new directory id, but a static quorum cannot; see
+//!   [`Raft::abstain_until_caught_up`].
 //! - Records below the high watermark are never truncated. A fetch response that demands such a
 //!   truncation is refused, and so is a snapshot that ends below the high watermark.
 //! - After a failed disk operation, the node stops voting and stops acknowledging records.
@@ -155,6 +156,7 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+mod abstention;
 mod config;
 #[cfg(feature = "conformance")]
 pub mod conformance;

@@ -13,6 +13,7 @@ use quorate_types::{
     VoterSet,
 };
 
+use crate::abstention::Abstention;
 use crate::disk_queue::DiskQueue;
 use crate::explain::explain;
 use crate::identity::IdentityState;
@@ -60,6 +61,7 @@ pub struct Raft<P> {
     /// the voter set.
     pub(crate) has_fetched_since_join_request: bool,
     pub(crate) is_joining_paused: bool,
+    pub(crate) abstention: Option<Abstention>,
     pub(crate) disk: DiskQueue,
     pub(crate) requests: RequestManager,
     pub(crate) leader_search: Option<LeaderSearch>,
@@ -123,6 +125,7 @@ impl<P> Raft<P> {
             disk_replacement: config.disk_replacement,
             has_fetched_since_join_request: true,
             is_joining_paused: false,
+            abstention: None,
             leader_search: LeaderSearch::new(&config, now),
             config,
             rng,
@@ -414,6 +417,7 @@ impl<P> Raft<P> {
         if !self.failed {
             self.update_foreign_entry();
             self.update_disk_replacement();
+            self.update_abstention();
 
             // A new role can inherit a timeout that has passed.
             while self.handle_role_timeout() {}

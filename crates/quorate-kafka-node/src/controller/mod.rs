@@ -29,6 +29,7 @@ pub(crate) mod request_limits;
 mod requests;
 pub(crate) mod scram_users;
 mod split_brain;
+mod voter_history;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -66,6 +67,7 @@ use self::reachability::WorkerReachability;
 pub use self::registration::ControllerRegistrationConfig;
 use self::registration::{ControllerRegistrationManager, registered_endpoints};
 use self::split_brain::SplitBrainDetector;
+pub use self::voter_history::VoterHistory;
 use crate::codec::KafkaCodec;
 use crate::delta_events::delta_events;
 use crate::events::{KafkaEvent, PublishedMetadata};
@@ -102,6 +104,7 @@ pub struct ControllerNode {
     split_brain: SplitBrainDetector,
     crash_detector: CrashDetector,
     reachability: WorkerReachability,
+    voter_history: VoterHistory,
 
     /// What peers with an empty directory are told, and the name of the listener on which they ask.
     status: Option<(NodeStatus, String)>,
@@ -183,6 +186,7 @@ impl ControllerNode {
             split_brain,
             crash_detector,
             reachability: WorkerReachability::new(now.mono),
+            voter_history: VoterHistory::default(),
             status: None,
             logs_in_with_scram,
             is_stopping: false,
@@ -195,6 +199,14 @@ impl ControllerNode {
     /// [find the cluster](quorate_node::bootstrap).
     pub fn set_status(&mut self, status: NodeStatus, listener: &str) {
         self.status = Some((status, listener.to_owned()));
+    }
+
+    /// Protects the quorum from a voter that has lost its log: this controller abstains from
+    /// elections if it is such a voter, and tells its peers if they are. Call it before the first
+    /// round.
+    pub fn set_voter_history(&mut self, now: Now, history: VoterHistory) {
+        self.replica.quorum.check_for_lost_log(now, history.is_abstaining);
+        self.voter_history = history;
     }
 
     /// Sets the function that returns the status of the certificates, which `quorate health`

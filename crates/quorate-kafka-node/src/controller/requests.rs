@@ -12,11 +12,14 @@ use quorate_controller::__private::{
 use quorate_controller::replication::list_reassignments;
 use quorate_controller::{ApiError, ControllerCommand, RequestContext};
 use quorate_engine::{CommandError, CommandId};
+use quorate_metadata::AclOperation;
 use quorate_node::bootstrap::{NodeStatus, StatusRequest, add_cluster_identity};
 use quorate_node::io::{ConnId, NodeOutput, Now};
 use quorate_node::quorum::RequestInfo;
 use quorate_node::responder::Responder;
-use quorate_protocol::extensions::{AcceptsRedaction, ConfirmedRead, Extension};
+use quorate_protocol::extensions::{
+    AcceptsRedaction, ConfirmedRead, Extension, RegisteredControllers,
+};
 use quorate_protocol::messages::api_properties::{ControllerRoute, api_properties};
 use quorate_protocol::messages::{
     ApiVersionsRequest, ApiVersionsResponse, DescribeClusterRequest, DescribeClusterResponse,
@@ -548,7 +551,19 @@ impl ControllerNode {
             leader: self.replica.quorum.live_leader(now.mono),
             authorizer: self.view().authorizer_for(context),
         };
-        describe_cluster(&describe, request, context.api_version)
+        let mut response = describe_cluster(&describe, request, context.api_version);
+
+        // A voter with an empty log asks whether it has run before.
+        if RegisteredControllers::find_in(&request.unknown_tags).is_some()
+            && describe.authorizer.allows_cluster(AclOperation::CLUSTER_ACTION)
+        {
+            let mut registered = self.voter_history.registered.clone();
+            registered.extend(image.controllers().map(|controller| controller.id));
+            let ids = registered.iter().map(|id| id.0).collect();
+            RegisteredControllers { ids, ..Default::default() }.add_to(&mut response.unknown_tags);
+            response.cluster_id = describe.cluster_id.to_owned();
+        }
+        response
     }
 
     fn describe_configs(

@@ -82,7 +82,7 @@ pub enum DiskJob {
     },
     /// Create or delete an empty file in the log directory, durably; only a failure is reported.
     SetMarker {
-        /// The name of the file.
+        /// The path of the file within the log directory.
         name: &'static str,
         /// Whether it exists afterwards.
         exists: bool,
@@ -429,10 +429,11 @@ impl DiskWorker {
     fn set_marker(&self, name: &str, exists: bool) -> Result<(), StorageError> {
         let (vfs, directory) = self.log.vfs_and_log_dir();
         let path = directory.join(name);
+        let directory = path.parent().unwrap_or(&directory);
         let (operation, result) = if exists {
             ("write", replace_file(&*vfs, &path, &[]))
         } else {
-            ("remove", vfs.remove(&path).and_then(|()| vfs.sync_dir(&directory)))
+            ("remove", vfs.remove(&path).and_then(|()| vfs.sync_dir(directory)))
         };
         result.map_err(|error| StorageError::Io { operation, path, error })
     }

@@ -10,6 +10,7 @@
 //!   (`log_reads.rs`).
 //! - No fetch is sent to a leader before its log is known not to have diverged
 //!   (`divergence_check.rs`).
+//! - A controller with an empty log finds out whether it has lost one (`lost_log.rs`).
 //! - After a recovery, Raft gets no messages of the lost quorum (`recovered_log.rs`).
 //!
 //! Each of these concerns is a type with private state. Those types read the `LocalReplica`, and
@@ -23,6 +24,7 @@ mod divergence_check;
 mod handover;
 mod local_replica;
 mod log_reads;
+mod lost_log;
 mod membership;
 mod metrics;
 mod observer_identity;
@@ -51,10 +53,10 @@ use bytes::Bytes;
 use quorate_protocol::batch::{self, BatchView, MAX_BATCH_BYTES};
 use quorate_protocol::codec::UnknownTags;
 use quorate_protocol::extensions::{AcceptsRedaction, Extension};
-use quorate_protocol::messages::{DescribeQuorumResponse, Request, Response};
+use quorate_protocol::messages::{DescribeQuorumResponse, Request, Response, VoteResponse};
 use quorate_raft::{
     Config, DiskOp, DiskSeq, FatalError, OutboundId, PersistentState, PersistentStateError, Raft,
-    RaftBatch, RaftInput, ReadId, RequestId, Role, UpgradeError, rpc,
+    RaftBatch, RaftInput, ReadId, RequestId, Role, RpcError, UpgradeError, rpc,
 };
 use quorate_sasl::{Credentials, Nonces};
 use quorate_types::{
@@ -69,6 +71,8 @@ use self::divergence_check::{DivergenceChecker, DivergenceChecks};
 use self::handover::{Handover, OWN_REQUEST};
 use self::local_replica::LocalReplica;
 use self::log_reads::CommittedReader;
+use self::lost_log::LostLogCheck;
+pub use self::lost_log::has_abstention_marker;
 use self::membership::MembershipReporter;
 pub use self::membership::read_disk_replacement;
 pub use self::observer_identity::restore_observer_id;
@@ -77,7 +81,7 @@ pub use self::outbound_requests::{node_of_raft_client, raft_client_id};
 use self::outbox::Outbox;
 use self::peer_hosts::PeerHosts;
 use self::readiness::ReadinessMonitor;
-use self::recovered_log::{RecoveryChecker, RecoveryChecks, fetcher_directory};
+use self::recovered_log::{REFUSAL, RecoveryChecker, RecoveryChecks, fetcher_directory};
 pub use self::request_handler::RequestInfo;
 use self::request_handler::{PendingRequests, RequestHandler};
 use self::requests::RequestDecoder;
@@ -176,6 +180,7 @@ pub struct Quorum {
     requests: PendingRequests,
     divergence_checks: DivergenceChecks,
     recovery_checks: RecoveryChecks,
+    lost_log_check: LostLogCheck,
     disk_reads: DiskReads,
     reader: CommittedReader,
     last_read_id: ReadId,
@@ -229,6 +234,7 @@ impl Quorum {
             requests: PendingRequests::default(),
             divergence_checks: DivergenceChecks::default(),
             recovery_checks: RecoveryChecks::default(),
+            lost_log_check: LostLogCheck::default(),
             disk_reads: DiskReads::default(),
             reader: CommittedReader::default(),
             last_read_id: ReadId::default(),
@@ -252,6 +258,30 @@ impl Quorum {
         quorum.divergence_checker().plan_startup_checks(now);
         quorum.process_raft_outputs(now);
         Ok(quorum)
+    }
+
+    /// Lets a voter of a Kafka cluster find out whether it has lost its log, and abstain from
+    /// elections if so. Call it before the first round and after
+    /// [`set_credentials`](Self::set_credentials), with the result of [`has_abstention_marker`].
+    pub fn check_for_lost_log(&mut self, now: Now, has_marker: bool) {
+        self.lost_log_check = LostLogCheck::new(&self.local, has_marker, now.mono);
+        if has_marker {
+            self.abstain(now);
+        }
+        self.process_raft_outputs(now);
+    }
+
+    fn abstain(&mut self, now: Now) {
+        self.local.raft.abstain_until_caught_up(now.mono);
+        if self.local.raft.is_abstaining() {
+            self.outbox.warn(format!(
+                "controller {} has run before, but has lost its log; it does not vote until it has \
+                 caught up with a leader, which the other voters must elect. Start them, or, if a \
+                 majority has lost its logs, run `quorate recover`",
+                self.local.raft.id()
+            ));
+        }
+        self.execute_raft_outputs(now);
     }
 
     /// Handles expired timers.
@@ -586,6 +616,13 @@ impl Quorum {
             return self.request_handler(now).queue_response(from.0, refusal);
         }
 
+        if let rpc::Request::Vote(vote) = &body
+            && self.lost_log_check.delays_vote(vote.candidate.id, now.mono)
+        {
+            let refusal = VoteResponse { error_code: REFUSAL, ..Default::default() };
+            return self.request_handler(now).queue_response(from.0, refusal.into());
+        }
+
         self.request_handler(now).add_request(
             info,
             &body,
@@ -625,6 +662,7 @@ impl Quorum {
     /// Processes the inputs that the parts have left for Raft, and the events of the connections.
     fn process_pending_inputs(&mut self, now: Now) {
         loop {
+            self.lost_log_check.update(&self.local, &mut self.peers, &mut self.outbox, now.mono);
             if let Some(input) = self.outbox.raft_inputs.pop_front() {
                 self.local.raft.handle(now.mono, input);
                 self.execute_raft_outputs(now);
@@ -640,6 +678,10 @@ impl Quorum {
         let Quorum { local, peers, outbox, .. } = self;
         match event {
             PoolEvent::Response { id, result, is_sent } => {
+                if self.lost_log_check.on_response(local, id, &result) {
+                    return self.abstain(now);
+                }
+
                 let call = OutboundId(id);
                 if let Some(request) = peers.on_response(local, outbox, now, call, result, is_sent)
                 {
@@ -682,6 +724,11 @@ impl Quorum {
         if let Ok(rpc::PeerResponse::Fetch(fetch)) = &result
             && fetch.error.is_none()
         {
+            if fetch.leadership.leader.is_some_and(|id| self.lost_log_check.is_waiting_for(id)) {
+                let result = Err(RpcError::Disconnected);
+                return self.step_raft(now, RaftInput::Response { call, result });
+            }
+
             // The late response of a deposed leader cannot change this log. A needless new check
             // would wait behind the window at the current leader.
             if fetch.leadership.epoch >= self.local.raft.epoch() {

@@ -64,7 +64,7 @@ use crate::recovery::is_replaceable;
 
 /// Kafka's nodes retry a request after this error, with a backoff and without a log line. It is the
 /// error of the whole response, which then names no epoch.
-const REFUSAL: ErrorCode = ErrorCode::BrokerNotAvailable;
+pub(super) const REFUSAL: ErrorCode = ErrorCode::BrokerNotAvailable;
 
 /// The time between two warnings about one node.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);

@@ -29,6 +29,7 @@
 //! | 10021 | the requests Fetch and FetchSnapshot | [`AcceptsRedaction`] |
 //! | 10022 | Fetch, DescribeCluster | [`ConfirmedRead`] |
 //! | 10023 | the response to CallManager | [`ManagerCallStatus`] |
+//! | 10024 | DescribeCluster | [`RegisteredControllers`] |
 //!
 //! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside
 //! Kafka's, because the same code dispatches them: [CallManager](crate::messages::call_manager),
@@ -71,7 +72,8 @@ pub use log_reports::{EpochEndData, LogReport, LogReports, LogReportsResponse};
 pub use manager_call::{ManagerCallId, ManagerCallStatus};
 pub use quorum::{
     AcceptsRedaction, BootstrapPeer, BootstrapStatusRequest, BootstrapStatusResponse,
-    ConfirmedRead, FetchWindow, LastRecoveryData, ObserverIdentity, VoterReplacement,
+    ConfirmedRead, FetchWindow, LastRecoveryData, ObserverIdentity, RegisteredControllers,
+    VoterReplacement,
 };
 pub use service::{AttemptTimeout, ForwardedResponse, ServiceReadResponse, ServiceRequestData};
 pub use shards::{

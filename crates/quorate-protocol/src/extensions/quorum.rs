@@ -104,6 +104,22 @@ impl Extension for VoterReplacement {
     const MAX_BYTES: usize = 16 * 1024;
 }
 
+/// Asks a controller which controllers have registered in its log. Unlike the rest of
+/// DescribeCluster, this needs no leader. A response has this tag only if its request had it.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct RegisteredControllers {
+    /// Their ids; empty in the request.
+    pub ids: Vec<i32>,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl Extension for RegisteredControllers {
+    const TAG: u32 = 10_024;
+    const MAX_BYTES: usize = 16 * 1024;
+}
+
 /// The last disaster recovery of the sender's log. A node adds this field to its error responses.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]

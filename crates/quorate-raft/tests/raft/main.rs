@@ -1,6 +1,7 @@
 //! Tests of the Raft state machine: one node, or a cluster in virtual time with a simulated network
 //! and disks.
 
+mod abstention;
 mod addresses;
 mod campaigns;
 mod cluster;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_controller::__private::default_feature_levels;
 use quorate_controller::heartbeat::FenceReason;
 use quorate_kafka_node::broker::BrokerNodeConfig;
-use quorate_kafka_node::controller::{ControllerNode, ControllerNodeConfig};
+use quorate_kafka_node::controller::{ControllerNode, ControllerNodeConfig, VoterHistory};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_kafka_node::startup::BootstrapError;
 use quorate_metadata::{Features, MetadataVersion};
@@ -201,7 +201,9 @@ impl SimulatedCluster for KafkaCluster {
 
         if is_controller {
             let config = controller_config(spec, vfs, quorum, rng)?;
-            let node = ControllerNode::new(config, state, rng.fork(), now)?;
+            let history = VoterHistory::read(vfs, dir, &state)?;
+            let mut node = ControllerNode::new(config, state, rng.fork(), now)?;
+            node.set_voter_history(now, history);
             return Ok(KafkaProcess::Controller(Box::new(node)));
         }
 

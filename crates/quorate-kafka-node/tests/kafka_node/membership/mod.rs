@@ -1,5 +1,6 @@
 //! Changes of a running quorum: upgrades of `kraft.version`, and voters that join and leave.
 
+mod lost_logs;
 mod new_addresses;
 mod same_identity;
 mod static_mistakes;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_broker::replicas::ReplicaStorageConfig;
 use quorate_controller::ControllerConfig;
-use quorate_kafka_node::controller::ControllerNode;
+use quorate_kafka_node::controller::{ControllerNode, VoterHistory};
 use quorate_node::io::{Address, Now};
 use quorate_node::quorum::{QuorumConfig, read_disk_replacement};
 use quorate_node::snapshots::SnapshotConfig;
@@ -95,7 +95,9 @@ impl MachineConfig {
         if self.is_controller {
             let controller = node_configs::new_controller(&quorum, self.controller.clone(), vfs)?;
             let config = node_configs::controller_node_config(quorum, controller, incarnation);
-            let node = ControllerNode::new(config, state, rng.fork(), now)?;
+            let history = VoterHistory::read(vfs, dir, &state)?;
+            let mut node = ControllerNode::new(config, state, rng.fork(), now)?;
+            node.set_voter_history(now, history);
             return Ok(KafkaProcess::Controller(Box::new(node)));
         }
 

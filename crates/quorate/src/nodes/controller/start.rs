@@ -13,7 +13,7 @@ use quorate_controller::{ControllerConfig, QuorumController};
 use quorate_engine::EngineConfig;
 use quorate_kafka_node::controller::{
     AccessGuard, ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig,
-    ListenerConfig, SecurityConfig,
+    ListenerConfig, SecurityConfig, VoterHistory,
 };
 use quorate_kafka_node::startup;
 use quorate_metadata::MetadataVersion;
@@ -398,6 +398,7 @@ impl ControllerSpec {
         }
 
         Ok(ControllerParts {
+            voter_history: VoterHistory::read(&*files.vfs, path, &state)?,
             quorum: QuorumConfig {
                 raft: self.raft_config(files),
                 cluster_id: self.cluster_id.clone(),
@@ -490,6 +491,7 @@ struct ControllerParts {
     listeners: Vec<Listener>,
     security: SecurityConfig,
     state: PersistentState,
+    voter_history: VoterHistory,
     certificates: LoadedCertificates,
     log_reader: LogReader,
     access_guard: Option<AccessGuard>,
@@ -527,6 +529,7 @@ impl ControllerParts {
             security: self.security,
         };
         let mut node = ControllerNode::after_discovery(config, self.state, rng, handover, now)?;
+        node.set_voter_history(now, self.voter_history);
         node.set_certificates(move || self.certificates.status());
         if let Some(guard) = self.access_guard {
             node.set_access_guard(guard);

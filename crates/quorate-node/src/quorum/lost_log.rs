@@ -1,0 +1,169 @@
+//! Tells a controller that starts for the first time from a controller that has lost its log.
+//!
+//! Both are voters with an empty log, because `format --initial-controllers` writes the same
+//! directory id each time, and a static voter has none. The first must vote, or a new cluster would
+//! survive no failure. The second must not, because it has forgotten what it has acknowledged.
+//!
+//! A controller registers (KIP-919) only after it has stored records. So a registration of its id
+//! proves that an empty log is a lost log:
+//!
+//! 1. While its log is empty, a voter asks each other voter for the registered controllers, until
+//!    that peer has responded. The request is DescribeCluster, which Kafka's controllers serve too.
+//! 2. The voter takes no records from a peer that has not responded, because with records it would
+//!    no longer ask. It does not vote for such a peer either.
+//! 3. If a peer names the voter, the voter [abstains](quorate_raft::Raft::abstain_until_caught_up)
+//!    from elections. A marker file keeps that decision across restarts.
+//!
+//! A silent peer proves nothing, and neither does an error. Waiting for such a peer would keep a
+//! new cluster from starting without its last voter. `docs/guarantees.md` lists the consequences.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use quorate_protocol::extensions::{Extension, RegisteredControllers};
+use quorate_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse, Response};
+use quorate_storage::vfs::Vfs;
+use quorate_types::{MonoTime, NodeId, Offset};
+
+use super::conversions::pick_endpoint;
+use super::local_replica::LocalReplica;
+use super::outbound_requests::PeerClient;
+use super::outbox::Outbox;
+use crate::connection_pool::OutboundError;
+use crate::disk::DiskJob;
+use crate::io::{Address, NodeOutput};
+
+/// The file that exists while the voter abstains. It is beside the log, so that it cannot outlive
+/// the log and keep the voters of a new cluster from voting.
+const MARKER_FILE: &str = "__cluster_metadata-0/abstaining-voter";
+
+/// Whether the voter of this directory had lost its log, and had not caught up when it stopped.
+pub fn has_abstention_marker(vfs: &dyn Vfs, log_dir: &Path) -> bool {
+    vfs.exists(&log_dir.join(MARKER_FILE))
+}
+
+/// The questions of a voter with an empty log; see the [module](self).
+#[derive(Debug, Default)]
+pub(super) struct LostLogCheck {
+    /// The peers that have not responded, each with the id of its pending request.
+    silent_peers: BTreeMap<NodeId, Option<u64>>,
+    /// Until then, any silent peer may only be slower than a candidate.
+    silent_after: MonoTime,
+    has_marker: bool,
+}
+
+impl LostLogCheck {
+    pub(super) fn new(local: &LocalReplica, has_marker: bool, now: MonoTime) -> LostLogCheck {
+        let raft = &local.raft;
+        let is_in_doubt = raft.is_voter() && raft.log_end() == Offset::ZERO;
+        let peers = raft.voters().ids().filter(|id| is_in_doubt && *id != raft.id());
+        LostLogCheck {
+            silent_peers: peers.map(|id| (id, None)).collect(),
+            silent_after: now + local.config.raft.election_timeout / 2,
+            has_marker,
+        }
+    }
+
+    /// Whether a peer has yet to say if it knows this voter.
+    pub(super) fn is_waiting_for(&self, peer: NodeId) -> bool {
+        self.silent_peers.contains_key(&peer)
+    }
+
+    /// Whether a candidate has to repeat its request later.
+    pub(super) fn delays_vote(&self, candidate: NodeId, now: MonoTime) -> bool {
+        self.is_waiting_for(candidate) || (!self.silent_peers.is_empty() && now < self.silent_after)
+    }
+
+    /// Stores Raft's decision, and sends the requests that are due.
+    pub(super) fn update(
+        &mut self,
+        local: &LocalReplica,
+        peers: &mut PeerClient,
+        outbox: &mut Outbox,
+        now: MonoTime,
+    ) {
+        // The disk executes its jobs in order, so the marker is durable before the first record.
+        let exists = local.raft.is_abstaining();
+        if exists != self.has_marker {
+            self.has_marker = exists;
+            outbox.outputs.push(NodeOutput::Disk(DiskJob::SetMarker { name: MARKER_FILE, exists }));
+        }
+
+        if exists || local.raft.log_end() > Offset::ZERO {
+            self.silent_peers.clear();
+        }
+
+        // The pool's backoff spaces the requests to a peer that is down.
+        for (peer, pending) in &mut self.silent_peers {
+            if pending.is_none()
+                && let Some(address) = peer_address(local, *peer)
+            {
+                let mut request = DescribeClusterRequest {
+                    endpoint_type: DescribeClusterRequest::CONTROLLERS,
+                    ..Default::default()
+                };
+                RegisteredControllers::default().add_to(&mut request.unknown_tags);
+
+                let id = *pending.insert(peers.next_check_id().0);
+                let timeout = local.config.raft.request_timeout;
+                peers.pool.send_request(now, &address, id, request.into(), timeout);
+            }
+        }
+    }
+
+    /// Handles the result of any request to a peer. Returns whether it proves that the log is lost.
+    pub(super) fn on_response(
+        &mut self,
+        local: &LocalReplica,
+        id: u64,
+        result: &Result<Response, OutboundError>,
+    ) -> bool {
+        let Some((&peer, _)) = self.silent_peers.iter().find(|(_, pending)| **pending == Some(id))
+        else {
+            return false;
+        };
+        if matches!(result, Err(OutboundError::TimedOut | OutboundError::Disconnected)) {
+            self.silent_peers.insert(peer, None);
+            return false;
+        }
+
+        self.silent_peers.remove(&peer);
+        matches!(result, Ok(Response::DescribeCluster(response))
+            if is_registered(response, &local.config.cluster_id, local.raft.id()))
+    }
+}
+
+/// A leader may have moved since the voters were formatted.
+fn peer_address(local: &LocalReplica, peer: NodeId) -> Option<Address> {
+    if local.raft.leader() == Some(peer) {
+        let endpoints = local.raft.leader_endpoints();
+        return pick_endpoint(&endpoints, &local.config.listener).map(Address::from);
+    }
+    local.voter_address(peer)
+}
+
+/// Kafka's controllers, and ours before 0.3.0, list the controllers as the response's brokers.
+fn is_registered(response: &DescribeClusterResponse, cluster_id: &str, id: NodeId) -> bool {
+    let is_listed = response.brokers.iter().any(|controller| controller.broker_id == id.0);
+    let in_log = RegisteredControllers::find_in(&response.unknown_tags).unwrap_or_default();
+    response.cluster_id == cluster_id && (is_listed || in_log.ids.contains(&id.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_protocol::messages::describe_cluster::DescribeClusterBroker;
+
+    use super::*;
+
+    #[test]
+    fn the_list_of_a_kafka_controller_counts_only_in_its_own_cluster() {
+        let response = DescribeClusterResponse {
+            cluster_id: "ours".into(),
+            brokers: vec![DescribeClusterBroker { broker_id: 2, ..Default::default() }],
+            ..Default::default()
+        };
+        assert!(is_registered(&response, "ours", NodeId(2)));
+        assert!(!is_registered(&response, "ours", NodeId(3)));
+        assert!(!is_registered(&response, "other", NodeId(2)));
+    }
+}
