@@ -101,6 +101,32 @@ class DivergedLogsSuite:
     def stock(self):
         return self.survivor_stops("jvm", static=True)
 
+    @step("our wiped controller learns from a stock follower that it has run, and abstains until it has caught up")
+    def wiped(self):
+        quorum = SurvivorAndOthers(self.context, "jvm", static=True)
+        ours = quorum.nodes[SURVIVOR]
+        try:
+            quorum.format()
+            quorum.start()
+            quorum.set_retention(1111111)
+            quorum.wait_for_roles({node_id: ("Follower", "Leader") for node_id in quorum.nodes})
+            leader = quorum.leader()
+            intact = quorum.nodes[leader if leader in OTHERS else OTHERS[0]]
+            intact.server.kill()
+            ours.server.kill()
+
+            quorum.format_again(SURVIVOR)
+            ours.server.start()
+            marker = ours.metadata_dir / "abstaining-voter"
+            wait_until(marker.exists, 30, "the abstention")
+
+            intact.server.start()
+            wait_until(lambda: not marker.exists(), 90, "the end of the abstention")
+            check(b"1111111" in quorum.survivors_segment().read_bytes(), "the change is lost")
+        finally:
+            quorum.crash()
+            shutil.rmtree(quorum.data_dir, ignore_errors=True)
+
     @step("our controller does not stop when a stock leader of its own log offers only a snapshot")
     def same_log(self):
         quorum = SurvivorAndOthers(self.context, "jvm", static=True)
