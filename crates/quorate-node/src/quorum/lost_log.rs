@@ -7,10 +7,11 @@
 //! A controller registers (KIP-919) only after it has stored records. So a registration of its id
 //! proves that an empty log is a lost log:
 //!
-//! 1. While its log is empty, a voter asks each other voter for the registered controllers, until
-//!    that peer has responded. The request is DescribeCluster, which Kafka's controllers serve too.
-//! 2. The voter takes no records from a peer that has not responded, because with records it would
-//!    no longer ask. It does not vote for such a peer either.
+//! 1. While its log is empty, a voter asks the other voters and the bootstrap servers for the
+//!    registered controllers, until each has responded. The request is DescribeCluster, which
+//!    Kafka's controllers serve too.
+//! 2. The voter takes no records from another voter that has not responded, because with records it
+//!    would no longer ask. It does not vote for such a voter either, unless that log is empty too.
 //! 3. If a peer names the voter, the voter [abstains](quorate_raft::Raft::abstain_until_caught_up)
 //!    from elections. A marker file keeps that decision across restarts.
 //!
@@ -22,6 +23,7 @@ use std::path::Path;
 
 use quorate_protocol::extensions::{Extension, RegisteredControllers};
 use quorate_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse, Response};
+use quorate_raft::rpc::VoteRequest;
 use quorate_storage::vfs::Vfs;
 use quorate_types::{MonoTime, NodeId, Offset};
 
@@ -42,11 +44,18 @@ pub fn has_abstention_marker(vfs: &dyn Vfs, log_dir: &Path) -> bool {
     vfs.exists(&log_dir.join(MARKER_FILE))
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Peer {
+    Voter(NodeId),
+    /// The voters may have changed since the list for `format` was written.
+    BootstrapServer(Address),
+}
+
 /// The questions of a voter with an empty log; see the [module](self).
 #[derive(Debug, Default)]
 pub(super) struct LostLogCheck {
     /// The peers that have not responded, each with the id of its pending request.
-    silent_peers: BTreeMap<NodeId, Option<u64>>,
+    silent_peers: BTreeMap<Peer, Option<u64>>,
     /// Until then, any silent peer may only be slower than a candidate.
     silent_after: MonoTime,
     has_marker: bool,
@@ -56,9 +65,13 @@ impl LostLogCheck {
     pub(super) fn new(local: &LocalReplica, has_marker: bool, now: MonoTime) -> LostLogCheck {
         let raft = &local.raft;
         let is_in_doubt = raft.is_voter() && raft.log_end() == Offset::ZERO;
-        let peers = raft.voters().ids().filter(|id| is_in_doubt && *id != raft.id());
+        let voters = raft.voters().ids().filter(|id| *id != raft.id()).map(Peer::Voter);
+        let known: Vec<_> = raft.voters().ids().filter_map(|id| local.voter_address(id)).collect();
+        let servers = local.config.bootstrap_servers.iter().filter(|to| !known.contains(to));
+        let peers = voters.chain(servers.cloned().map(Peer::BootstrapServer));
+
         LostLogCheck {
-            silent_peers: peers.map(|id| (id, None)).collect(),
+            silent_peers: peers.filter(|_| is_in_doubt).map(|peer| (peer, None)).collect(),
             silent_after: now + local.config.raft.election_timeout / 2,
             has_marker,
         }
@@ -66,12 +79,13 @@ impl LostLogCheck {
 
     /// Whether a peer has yet to say if it knows this voter.
     pub(super) fn is_waiting_for(&self, peer: NodeId) -> bool {
-        self.silent_peers.contains_key(&peer)
+        self.silent_peers.contains_key(&Peer::Voter(peer))
     }
 
     /// Whether a candidate has to repeat its request later.
-    pub(super) fn delays_vote(&self, candidate: NodeId, now: MonoTime) -> bool {
-        self.is_waiting_for(candidate) || (!self.silent_peers.is_empty() && now < self.silent_after)
+    pub(super) fn delays_vote(&self, vote: &VoteRequest, now: MonoTime) -> bool {
+        let may_know = vote.last.offset > Offset::ZERO && self.is_waiting_for(vote.candidate.id);
+        may_know || (!self.silent_peers.is_empty() && now < self.silent_after)
     }
 
     /// Stores Raft's decision, and sends the requests that are due.
@@ -96,7 +110,7 @@ impl LostLogCheck {
         // The pool's backoff spaces the requests to a peer that is down.
         for (peer, pending) in &mut self.silent_peers {
             if pending.is_none()
-                && let Some(address) = peer_address(local, *peer)
+                && let Some(address) = peer_address(local, peer)
             {
                 let mut request = DescribeClusterRequest {
                     endpoint_type: DescribeClusterRequest::CONTROLLERS,
@@ -118,11 +132,11 @@ impl LostLogCheck {
         id: u64,
         result: &Result<Response, OutboundError>,
     ) -> bool {
-        let Some((&peer, _)) = self.silent_peers.iter().find(|(_, pending)| **pending == Some(id))
-        else {
+        let asked = self.silent_peers.iter().find(|(_, pending)| **pending == Some(id));
+        let Some(peer) = asked.map(|(peer, _)| peer.clone()) else {
             return false;
         };
-        if matches!(result, Err(OutboundError::TimedOut | OutboundError::Disconnected)) {
+        if !matches!(result, Ok(_) | Err(OutboundError::Unsupported)) {
             self.silent_peers.insert(peer, None);
             return false;
         }
@@ -133,13 +147,16 @@ impl LostLogCheck {
     }
 }
 
-/// A leader may have moved since the voters were formatted.
-fn peer_address(local: &LocalReplica, peer: NodeId) -> Option<Address> {
-    if local.raft.leader() == Some(peer) {
-        let endpoints = local.raft.leader_endpoints();
-        return pick_endpoint(&endpoints, &local.config.listener).map(Address::from);
+fn peer_address(local: &LocalReplica, peer: &Peer) -> Option<Address> {
+    match peer {
+        // A leader may have moved since the voters were formatted.
+        Peer::Voter(id) if local.raft.leader() == Some(*id) => {
+            let endpoints = local.raft.leader_endpoints();
+            pick_endpoint(&endpoints, &local.config.listener).map(Address::from)
+        }
+        Peer::Voter(id) => local.voter_address(*id),
+        Peer::BootstrapServer(address) => Some(address.clone()),
     }
-    local.voter_address(peer)
 }
 
 /// Kafka's controllers, and ours before 0.3.0, list the controllers as the response's brokers.

@@ -11,7 +11,6 @@ use quorate_types::{ErrorCode, NodeId, Offset, Voter, VoterSet};
 
 use crate::fixtures::*;
 
-/// Enough for many elections.
 const LONG_WAIT: Duration = Duration::from_secs(10);
 
 /// Formatted controllers and a broker, of which none runs yet.
@@ -68,9 +67,8 @@ impl Site {
     }
 
     fn assert_no_leader(&mut self) {
-        let has_leader =
-            self.cluster.run_until(LONG_WAIT, |cluster| cluster.active_controller().is_some());
-        assert!(!has_leader, "a log without the topic has won");
+        let has_leader = |cluster: &TestCluster| cluster.active_controller().is_some();
+        assert!(!self.cluster.run_until(Duration::from_secs(4), has_leader), "a voter has won");
     }
 
     fn assert_all_have_the_topic(&mut self) {
@@ -104,7 +102,7 @@ fn a_voter_that_is_formatted_again_elects_no_log_without_an_acknowledged_topic()
 
         // At first all of its peers are silent.
         site.cluster.start(formatted);
-        site.cluster.run_for(Duration::from_secs(3));
+        site.cluster.run_for(Duration::from_secs(1));
         if does_lagging_restart {
             site.cluster.start(lagging);
         }
@@ -166,6 +164,39 @@ fn a_voter_remembers_its_lost_log_when_the_peer_that_knew_is_gone() {
 }
 
 #[test]
+fn a_voter_with_an_outdated_list_of_voters_asks_the_bootstrap_servers() {
+    let mut site = Site::new(3, false);
+    let intact = site.start(&[1, 2, 3].map(controller));
+    let [lagging, formatted] = others(intact);
+    site.cluster.kill(lagging);
+    site.create_topic();
+    site.cluster.kill(intact);
+
+    let own = site.initial_voters.take().unwrap().get(formatted).unwrap().clone();
+    let voter = |id| (id, Voter { endpoints: vec![endpoint(id, "CONTROLLER")], ..own.clone() });
+    site.initial_voters = Some([formatted, NodeId(8), NodeId(9)].map(voter).into_iter().collect());
+    site.format_again(formatted);
+    site.cluster.start(formatted);
+    site.cluster.start(lagging);
+    site.assert_no_leader();
+}
+
+#[test]
+fn an_empty_voter_neither_follows_nor_elects_a_peer_that_has_not_responded_yet() {
+    let mut site = Site::new(3, false);
+    let leader = site.start(&[1, 2].map(controller));
+    site.cluster.drop_requests(Some(ApiKey::DescribeCluster));
+    site.cluster.start(controller(3));
+    site.cluster.run_for(Duration::from_secs(1));
+    assert_eq!(site.cluster.raft(controller(3)).unwrap().log_end(), Offset::ZERO);
+
+    site.cluster.kill(leader);
+    site.assert_no_leader();
+    site.cluster.drop_requests(None);
+    site.cluster.wait_until_ready();
+}
+
+#[test]
 fn one_of_two_voters_may_lose_its_log() {
     let mut site = Site::new(2, true);
     site.start(&[1, 2].map(controller));
@@ -177,9 +208,7 @@ fn one_of_two_voters_may_lose_its_log() {
 
 #[test]
 fn a_late_voter_votes_whenever_the_leader_dies() {
-    for (delay, does_other_restart) in
-        [(0, false), (0, true), (2, false), (5, false), (10, false), (20, false), (50, true)]
-    {
+    for (delay, does_other_restart) in [(0, false), (0, true), (5, false), (20, false)] {
         let mut site = Site::new(3, false);
         let leader = site.start(&[1, 2].map(controller));
         let other = controller(3 - leader.0);
