@@ -24,7 +24,9 @@ use quorate_protocol::records::{MetadataRecord, NoOpRecord};
 use quorate_types::{ErrorCode, NodeId};
 
 use super::TopicConfigKeys;
-use super::config_change::{ConfigChange, ConfigChanges, NewConfigValues, is_change};
+use super::config_change::{
+    ConfigChange, ConfigChanges, NewConfigValues, is_change, null_value_error,
+};
 use super::describe_configs::check_config_permission;
 use super::loggers::alter_log_levels;
 use super::validate_configs::{
@@ -139,6 +141,14 @@ pub(crate) fn legacy_alter_configs(
             target.kind,
             &target.name,
         )?;
+
+        // Kafka's brokers refuse a null before they forward the request, and ours rely on this
+        // check. Kafka's controllers treat the key as omitted.
+        if context.is_forwarded
+            && let Some((name, _)) = named.entries().find(|(_, value)| value.is_none())
+        {
+            return Err(null_value_error(name));
+        }
 
         let topic_keys = controller.config().plugins.topic_config_keys();
         let (values, altered) = replaced_values(image, topic_keys, named, target);
@@ -411,7 +421,7 @@ fn check_config_resource(target: &ConfigResource, is_duplicate: bool) -> Result<
 /// The changes of a resource. The last change of a key counts.
 fn parse_config_changes(resource: &AlterConfigsResource) -> Result<ConfigChanges, ApiError> {
     let changes = resource.configs.iter().map(|entry| {
-        let change = ConfigChange::from_operation(entry.config_operation, entry.value.as_deref())?;
+        let change = ConfigChange::from_operation(entry)?;
         Ok((entry.name.clone(), change))
     });
     changes.collect()

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_config::{ConfigType, Scope, config_key};
 use quorate_metadata::{ConfigKind, ConfigResource, MetadataImage};
+use quorate_protocol::messages::incremental_alter_configs::AlterableConfig;
 use quorate_types::__private::shorten_name;
 use quorate_types::ErrorCode;
 
@@ -18,9 +19,9 @@ pub(crate) enum ConfigChange {
     /// Removes the value.
     Delete,
     /// Adds members to a list, unless the list already contains them.
-    Append(Option<String>),
+    Append(String),
     /// Removes members from a list.
-    Subtract(Option<String>),
+    Subtract(String),
 }
 
 /// The changes of one resource, by the name of the configuration.
@@ -31,20 +32,26 @@ pub(crate) type NewConfigValues = BTreeMap<String, Option<String>>;
 
 impl ConfigChange {
     /// Parses an operation of a request.
-    pub fn from_operation(operation: i8, value: Option<&str>) -> Result<ConfigChange, ApiError> {
-        let value = value.map(str::to_string);
-        match operation {
-            // As in Kafka, SET without a value is not an error.
-            0 => Ok(value.map_or(ConfigChange::Delete, ConfigChange::Set)),
+    pub fn from_operation(entry: &AlterableConfig) -> Result<ConfigChange, ApiError> {
+        let value = || entry.value.clone().ok_or_else(|| null_value_error(&entry.name));
+        match entry.config_operation {
+            0 => value().map(ConfigChange::Set),
             1 => Ok(ConfigChange::Delete),
-            2 => Ok(ConfigChange::Append(value)),
-            3 => Ok(ConfigChange::Subtract(value)),
+            2 => value().map(ConfigChange::Append),
+            3 => value().map(ConfigChange::Subtract),
             other => {
                 let message = format!("unknown configuration operation {other}");
                 Err(ApiError::new(ErrorCode::InvalidRequest, message))
             }
         }
     }
+}
+
+/// A null is usually a value that the client has failed to read, and must not delete the stored
+/// value (KAFKA-21785).
+pub(super) fn null_value_error(name: &str) -> ApiError {
+    let message = format!("Null value not supported for : {}", shorten_name(name));
+    ApiError::new(ErrorCode::InvalidRequest, message)
 }
 
 /// Whether resources of this kind have the key. Nodes can have any key, for their plugins.
@@ -88,11 +95,11 @@ pub(crate) fn apply_config_changes(
             ConfigChange::Delete => None,
             ConfigChange::Append(members) => {
                 let list = current_list_members(topic_keys, resource, name, current, "APPEND")?;
-                Some(append_members(list, split_operation_value(members.as_deref())?).join(","))
+                Some(append_members(list, split_operation_value(members)).join(","))
             }
             ConfigChange::Subtract(members) => {
                 let list = current_list_members(topic_keys, resource, name, current, "SUBTRACT")?;
-                Some(subtract_members(list, split_operation_value(members.as_deref())?).join(","))
+                Some(subtract_members(list, split_operation_value(members)).join(","))
             }
         };
 
@@ -152,15 +159,11 @@ fn current_list_members<'a>(
 }
 
 /// `String.split(",")`: keeps blanks around members, and drops empty members at the end.
-fn split_operation_value(members: Option<&str>) -> Result<Vec<&str>, ApiError> {
-    let Some(members) = members else {
-        let message = "the operation needs a value";
-        return Err(ApiError::new(ErrorCode::InvalidRequest, message));
-    };
-    Ok(match members.trim_end_matches(',') {
+fn split_operation_value(members: &str) -> Vec<&str> {
+    match members.trim_end_matches(',') {
         "" if !members.is_empty() => Vec::new(),
         members => members.split(',').collect(),
-    })
+    }
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use quorate_protocol::messages::incremental_alter_configs::{
 };
 use quorate_types::{ErrorCode, NodeId};
 
+use super::config_change::null_value_error;
 use super::effective_config::ConfigSource;
 use crate::acls::required_operations::authorization_error;
 use crate::quorum_controller::error_responses::config_resource_response;
@@ -151,9 +152,10 @@ fn parse_log_level_change<'a>(
     };
 
     match operation {
+        0 | 2 | 3 if change.value.is_none() => Err(null_value_error(name)),
         0 | 1 if !levels.contains_key(name) => reject(format!("Logger {name} does not exist!")),
         0 => {
-            let value = change.value.as_deref().unwrap_or("null");
+            let value = change.value.as_deref().unwrap_or_default();
             let Some(level) = LogLevel::from_name(value) else {
                 return reject(format!(
                     "Cannot set the log level of {name} to {value} as it is not a supported log \

@@ -83,8 +83,10 @@ const CONFIG_CHANGES: &str = "
     2  | t   | 0 | remote.storage.enable       | true                | INVALID_CONFIG
     2  | t   | 2 | retention.ms                | 1                   | INVALID_CONFIG
     2  | t   | 2 | cleanup.policy              | null                | INVALID_REQUEST
-    2  | t   | 3 | retention.ms                | null                | INVALID_CONFIG
-    16 | m   | 2 | match                       | null                | INVALID_CONFIG
+    2  | t   | 3 | retention.ms                | null                | INVALID_REQUEST
+    16 | m   | 2 | match                       | null                | INVALID_REQUEST
+    4  |     | 0 | log.retention.ms            | null                | INVALID_REQUEST
+    32 | g   | 0 | consumer.session.timeout.ms | null                | INVALID_REQUEST
     2  | t   | 7 | retention.ms                | 1                   | INVALID_REQUEST
     2  |     | 0 | retention.ms                | 1                   | INVALID_REQUEST
     2  | a b | 0 | retention.ms                | 1                   | INVALID_TOPIC_EXCEPTION
@@ -136,15 +138,34 @@ fn an_invalid_change_rejects_all_changes_of_the_resource() {
 }
 
 #[test]
-fn the_last_change_of_a_key_counts_and_setting_null_deletes() {
+fn the_last_change_of_a_key_counts() {
     let mut cluster = cluster_with_topic();
     let twice = [(0, "retention.ms", Some("soon")), (0, "retention.ms", Some("10"))];
     assert_eq!(cluster.alter_configs((TOPIC, "t"), &twice), NoError);
     let image = cluster.image().clone();
     assert_eq!(image.configs().topic_config("t", "retention.ms"), Some("10"));
-    let nothing = [(0, "retention.ms", None)];
-    assert_eq!(cluster.alter_configs((TOPIC, "t"), &nothing), NoError);
-    assert_eq!(cluster.image().configs().topic_config("t", "retention.ms"), None);
+}
+
+#[test]
+fn a_null_value_is_refused_and_keeps_the_stored_value() {
+    let mut cluster = cluster_with_topic();
+    cluster.set_topic_config("t", "cleanup.policy", "compact");
+    let end = cluster.node.end();
+
+    let null = (0, "cleanup.policy", None);
+    for changes in [&[null][..], &[null, (0, "cleanup.policy", Some("delete"))]] {
+        assert_eq!(cluster.alter_configs((TOPIC, "t"), changes), ErrorCode::InvalidRequest);
+    }
+
+    // Kafka's brokers refuse it in the legacy request too. Ours leave the checks to the controller.
+    let mut legacy = replace_configs_request("t", &[("cleanup.policy", "")]);
+    legacy.resources[0].configs[0].value = None;
+    cluster.request_context.is_forwarded = true;
+    let response: AlterConfigsResponse = cluster.send_request(legacy);
+    assert_eq!(response.responses[0].error_code, ErrorCode::InvalidRequest);
+
+    assert_eq!(cluster.node.end(), end);
+    assert_eq!(cluster.image().configs().topic_config("t", "cleanup.policy"), Some("compact"));
 }
 
 /// Older releases stored duplicates in lists, and keys that no longer exist.

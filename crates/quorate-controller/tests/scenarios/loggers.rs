@@ -51,6 +51,7 @@ fn log_levels_are_changed_without_records() {
         (vec![(0, "a.b", Some("debug"))], ErrorCode::InvalidConfig),
         (vec![(0, "a.b", Some("OFF"))], ErrorCode::InvalidConfig),
         (vec![(0, "no.such", Some("INFO"))], ErrorCode::InvalidConfig),
+        (vec![(0, "a.b", None)], ErrorCode::InvalidRequest),
         (vec![(1, "root", None)], ErrorCode::InvalidRequest),
         (vec![(2, "a.b", Some("INFO"))], ErrorCode::InvalidRequest),
         // All or nothing.

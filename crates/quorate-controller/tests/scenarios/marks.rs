@@ -20,7 +20,8 @@ pub fn set_broker_config(
     key: &str,
     value: Option<&str>,
 ) -> ErrorCode {
-    cluster.alter_configs((4, broker), &[(0, key, value)])
+    let operation = if value.is_some() { 0 } else { 1 };
+    cluster.alter_configs((4, broker), &[(operation, key, value)])
 }
 
 fn set_mark(cluster: &mut TestController, broker: i32, mark: Option<&str>) {

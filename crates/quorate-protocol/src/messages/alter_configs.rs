@@ -34,7 +34,7 @@ pub struct AlterConfigsResource {
 pub struct AlterableConfig {
     /// The config's name.
     pub name: String,
-    /// The value; null deletes the config.
+    /// The value. Brokers refuse null, and controllers treat it as an omitted config.
     pub value: Option<String>,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,

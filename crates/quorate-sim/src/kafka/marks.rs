@@ -97,11 +97,9 @@ fn resource<'a>(
     resource_name: String,
     values: impl IntoIterator<Item = (String, Option<&'a str>)>,
 ) -> AlterConfigsResource {
-    let configs = values.into_iter().map(|(name, value)| AlterableConfig {
-        name,
-        value: value.map(str::to_owned),
-        ..Default::default()
-    });
+    let configs = values
+        .into_iter()
+        .map(|(name, value)| AlterableConfig::set_or_delete(&name, value.map(str::to_owned)));
     AlterConfigsResource {
         resource_type: ConfigKind::BROKER.0,
         resource_name,
