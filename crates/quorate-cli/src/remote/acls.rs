@@ -4,12 +4,12 @@ use std::net::IpAddr;
 
 use anyhow::{Context, bail};
 use clap::{ArgGroup, Args, Subcommand};
-use quorate::metadata::authorizer::{CLUSTER_NAME, CidrRange};
-use quorate::metadata::{AclOperation, AclPermission, PatternType, ResourceType};
+use quorate::metadata::authorizer::{CLUSTER_NAME, CidrRange, Principal};
+use quorate::metadata::{AclOperation, AclPermission, PatternType, ResourceType, check_topic_name};
 use quorate::protocol::messages::create_acls::AclCreation;
 use quorate::protocol::messages::delete_acls::DeleteAclsFilter;
 use quorate::protocol::messages::{CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest};
-use quorate_controller::__private::acl_operation_name;
+use quorate_controller::__private::{acl_operation_name, check_principal, has_stray_characters};
 use quorate_kafka_node::audit::resource_type_name;
 use quorate_kafka_node::controller::format_host;
 
@@ -146,25 +146,40 @@ impl Entry {
     /// Kafka stores any name, but compares it letter by letter. A denial that matches nothing would
     /// leave the access open.
     fn check_names(&self) -> anyhow::Result<()> {
-        if let Some((kind, name)) = self.principal.split_once(':')
-            && kind.trim().eq_ignore_ascii_case("User")
-            && (kind != "User" || name != name.trim())
+        let principal: Principal = self.principal.parse()?;
+        check_principal(&principal).map_err(anyhow::Error::msg)?;
+
+        // The subject of a wildcard certificate contains a star.
+        let is_subject = principal.name.contains('=');
+        if principal.kind == "User"
+            && !is_subject
+            && principal.name.contains('*')
+            && principal.name != "*"
         {
-            bail!("no client has the principal {:?}; write User:{}", self.principal, name.trim());
+            bail!("principals are not patterns; name one user, or write User:* for all");
         }
 
-        // Only a topic's name cannot contain a comma.
+        // Tools print the subject of a certificate with spaces, which its principal lacks.
+        if is_subject && principal.name.replace(r"\,", "").contains(", ") {
+            bail!("no certificate has that principal; write {}", self.principal.replace(", ", ","));
+        }
+
+        // The resources of quorate's own permissions are topics with colons, and a prefix may be a
+        // single dot.
         let (resource_type, pattern_type, name) = self.resource();
         let is_wildcard = pattern_type == PatternType::LITERAL && name == "*";
-        let has_comma = resource_type == ResourceType::TOPIC && name.contains(',');
-        if has_comma || (name.contains('*') && !is_wildcard) {
+        let can_match = match resource_type {
+            ResourceType::TOPIC => check_topic_name(&name.replace([':', '.'], "_")).is_ok(),
+            _ => !name.contains('*') && !has_stray_characters(name),
+        };
+        if !can_match && !is_wildcard {
             let (noun, all) = match resource_type {
                 ResourceType::TOPIC => ("topic", "topics"),
                 ResourceType::GROUP => ("group", "groups"),
                 _ => ("transactional-id", "ids"),
             };
             bail!(
-                "no {noun} matches {name:?}; give one name, --{noun} '*' for all {all}, or --{noun}-prefix without a *"
+                "no {noun} matches {name:?}; give one name without quotes or spaces, --{noun} '*' for all {all}, or --{noun}-prefix without a *"
             );
         }
         Ok(())

@@ -21,6 +21,38 @@ use crate::process::{CommandLine, run_quorate, wait_until};
 use crate::process_cluster::ProcessCluster;
 
 #[test]
+fn an_acl_that_can_never_match_is_refused_before_it_is_sent() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = server.local_addr().unwrap().to_string();
+    for (principal, option, name, expected) in [
+        (r#""User:bob""#, "--topic", "t", "no client has the principal"),
+        ("User:'bob'", "--topic", "t", "no client has the principal"),
+        ("\u{feff}User:bob", "--topic", "t", "no client has the principal"),
+        ("User:bob\r", "--topic", "t", "no client has the principal"),
+        ("User:", "--topic", "t", "no client has the principal"),
+        ("User:bob,User:eve", "--topic", "t", "no client has the principal"),
+        ("User:bob;User:eve", "--topic", "t", "no client has the principal"),
+        ("User:app-*", "--topic", "t", "User:*"),
+        ("User:CN=bob, O=shop", "--topic", "t", "write User:CN=bob,O=shop"),
+        ("User:bob", "--topic", r#""orders""#, "no topic matches"),
+        ("User:bob", "--topic", "orders;payments", "no topic matches"),
+        ("User:bob", "--topic", "orders|payments", "no topic matches"),
+        ("User:bob", "--topic", "orders ", "no topic matches"),
+        ("User:bob", "--topic-prefix", "^prod-", "no topic matches"),
+        ("User:bob", "--group", "'app'", "no group matches"),
+        ("User:bob", "--group-prefix", "\u{feff}app", "no group matches"),
+        ("User:bob", "--transactional-id", "app ", "no transactional-id matches"),
+    ] {
+        let command = ["acls", "add", "--deny", "--operation", "All", "--timeout", "1"];
+        let entry = ["--principal", principal, option, name, "--bootstrap-controller", &address];
+        let output = run_quorate(dir.path(), &[&command[..], &entry].concat());
+        let errors = String::from_utf8(output.stderr).unwrap();
+        assert!(!output.status.success() && errors.contains(expected), "{entry:?}: {errors}");
+    }
+}
+
+#[test]
 fn the_steps_of_the_guides_work_at_the_controllers() {
     let mut cluster = ProcessCluster::new(true);
     add_settings(
@@ -69,6 +101,9 @@ fn the_steps_of_the_guides_work_at_the_controllers() {
         (&format!("acls remove {acl} --deny --host ::1"), 0, "removed"),
         (&format!("acls add {acl} --host ::ffff:10.0.0.1"), 0, "added"),
         (&format!("acls remove {acl} --host 10.0.0.1"), 0, "removed"),
+        (r"acls add --principal User:CN=a\,b,O=c --operation Read --topic-prefix .", 0, "added"),
+        ("acls add --principal Group:ops --operation Read --topic quorate:router", 0, "added"),
+        ("acls add --principal User:* --operation Describe --topic *", 0, "added"),
         // Consumers and transactional producers need more than topics.
         ("acls add --principal User:w --operation Read --group a,b", 0, "added"),
         ("acls add --principal User:w --operation Read --group-prefix app-", 0, "added"),

@@ -84,6 +84,8 @@ fn an_invalid_pattern_of_protected_topics_fails_the_start() {
         ("prod-(", "is invalid"),
         ("a)|(b", "is invalid"),
         ("a,b", "separate names with |"),
+        (r#""orders|payments""#, "remove the quotes"),
+        ("orders;payments", "no topic has ';' in its name"),
         ("payments*", "write payments.*"),
         (r"a\d*|b.*|prod-*|c", r"write a\d*|b.*|prod-.*|c"),
     ] {

@@ -7,6 +7,7 @@
 mod acl_filter;
 pub(crate) mod node_identity;
 pub(crate) mod required_operations;
+pub(crate) mod spelling;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -10,6 +10,16 @@ use quorate_types::{ErrorCode, NodeId};
 use super::config_change::NewConfigValues;
 use crate::{ApiError, ProtectedTopics};
 
+/// The protections that every node reads only at its start.
+const START_ONLY_KEYS: [&str; 6] = [
+    ProtectedTopics::KEY,
+    "allow.everyone.if.no.acl.found",
+    "authorizer.class.name",
+    "delete.topic.enable",
+    "quorate.open.access",
+    "super.users",
+];
+
 /// Whether a key is a TLS setting: `ssl.*` or `listener.name.<listener>.ssl.*`.
 pub fn is_tls_key(key: &str) -> bool {
     let of_listener = key.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.'));
@@ -44,8 +54,8 @@ pub(super) fn reject_static_only_keys(
             continue;
         }
 
-        let reason = if key == ProtectedTopics::KEY {
-            "set it in the configuration of each controller, and restart them"
+        let reason = if START_ONLY_KEYS.contains(&key.as_str()) {
+            "set it in the configuration of each node, and restart them"
         } else if is_broker || !(is_tls_key(key) || is_sasl_key(key)) {
             continue;
         } else if resource.name.is_empty() {

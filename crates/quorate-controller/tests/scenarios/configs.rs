@@ -611,8 +611,25 @@ fn tls_and_sasl_settings_can_be_changed_only_for_brokers() {
     for key in ["listener.name.ssl.max.connections", "listener.name.sasl.max.connections"] {
         assert_eq!(cluster.alter_configs((BROKER, CONTROLLER), &[(0, key, Some("100"))]), NoError);
     }
-    let protect = [(0, "quorate.protected.topics", Some("orders"))];
-    assert_eq!(cluster.alter_configs((BROKER, CONTROLLER), &protect), ErrorCode::InvalidConfig);
+}
+
+#[test]
+fn a_protection_that_nodes_read_only_at_their_start_is_not_stored() {
+    let mut cluster = cluster_with_topic();
+    for (key, value) in [
+        ("quorate.protected.topics", "orders"),
+        ("delete.topic.enable", "false"),
+        ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"),
+        ("allow.everyone.if.no.acl.found", "false"),
+        ("super.users", "User:admin"),
+        ("quorate.open.access", "false"),
+    ] {
+        for node in ["3000", "1", ""] {
+            let error = cluster.alter_configs((BROKER, node), &[(0, key, Some(value))]);
+            assert_eq!(error, ErrorCode::InvalidConfig, "{key} of {node:?}");
+            assert_eq!(cluster.alter_configs((BROKER, node), &[(1, key, None)]), NoError);
+        }
+    }
 }
 
 /// A request that validates one new value.

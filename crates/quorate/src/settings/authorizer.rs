@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_config::java;
+use quorate_controller::__private::check_principal;
 use quorate_kafka_node::controller::AccessGuard;
 use quorate_metadata::MetadataImage;
 use quorate_metadata::authorizer::{AuthorizerConfig, Principal};
@@ -99,8 +100,12 @@ fn parse_super_users(settings: &Settings) -> Result<BTreeSet<Principal>, Setting
         .map(java::trim)
         .filter(|text| !text.is_empty())
         .map(|text| {
-            let principal = text.parse::<Principal>();
-            principal.map_err(|problem| settings.setting_error(SUPER_USERS, problem))
+            let principal =
+                text.parse().map_err(|problem| settings.setting_error(SUPER_USERS, problem))?;
+            check_principal(&principal).map_err(|problem| {
+                settings.setting_error(SUPER_USERS, problem + ", and separate principals with ;")
+            })?;
+            Ok(principal)
         })
         .collect()
 }
@@ -148,6 +153,17 @@ mod tests {
         ] {
             let error = read(text).unwrap_err().to_string();
             assert!(error.starts_with(expected), "{error}");
+        }
+    }
+
+    /// Stock Kafka accepts each of these, and denies the requests of the intended users.
+    #[test]
+    fn super_users_that_no_client_can_be_are_rejected() {
+        for users in [r#""User:a;User:b""#, "User:a,User:b", "User:a User:b", "user:a", "User: a"] {
+            let text =
+                format!("{SUPER_USERS}={users}\n{AUTHORIZER_CLASS_NAME}={STANDARD_AUTHORIZER}");
+            let error = read(&text).expect_err(users).to_string();
+            assert!(error.contains("super.users=") && error.contains("no client has"), "{error}");
         }
     }
 }

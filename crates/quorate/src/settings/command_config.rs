@@ -20,12 +20,6 @@ pub fn load_client_security(file: &Path) -> Result<ClientSecurity, SettingsError
 }
 
 fn client_security(settings: &Settings) -> Result<ClientSecurity, SettingsError> {
-    // Java reads the mark as a part of the first key, which may be the one that asks for TLS.
-    if let Some(key) = settings.entries.keys().find(|key| has_byte_order_mark(key)) {
-        let problem = "the line begins with a byte order mark; save the file without it, as ASCII";
-        return Err(SettingsError::new(format!("{}: {problem}", settings.setting_location(key))));
-    }
-
     let named = settings.text_value(SECURITY_PROTOCOL).unwrap_or("PLAINTEXT");
     let protocol = SecurityProtocol::from_name(named).ok_or_else(|| {
         settings.setting_error(
@@ -42,12 +36,6 @@ fn client_security(settings: &Settings) -> Result<ClientSecurity, SettingsError>
         security = security.with_credentials(sasl::read_tool_credentials(settings)?);
     }
     Ok(security)
-}
-
-/// A mark before a comment or an empty line hides no key.
-fn has_byte_order_mark(key: &str) -> bool {
-    let rest = key.strip_prefix("\u{ef}\u{bb}\u{bf}");
-    rest.is_some_and(|rest| !rest.is_empty() && !rest.starts_with(['#', '!']))
 }
 
 #[cfg(test)]

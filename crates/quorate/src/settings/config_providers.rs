@@ -175,6 +175,12 @@ fn value_in_file(file: &Path, key: &str) -> Result<Option<String>, ProviderError
     let text = fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
     let properties = properties::parse_properties_text(text.trim_prefix('\u{feff}'))
         .map_err(|error| failed(format!("line {}: {error}", error.line)))?;
+
+    // The unresolved reference would become the value, for example a password that anybody can guess.
+    if properties.first().is_some_and(|first| first.key.strip_prefix('\u{feff}') == Some(key)) {
+        return Err(failed(format!("{key} is behind a byte order mark; save the file without it")));
+    }
+
     let mut newest_first = properties.into_iter().rev();
     Ok(newest_first.find(|property| property.key == key).map(|property| property.value))
 }
@@ -399,5 +405,17 @@ mod tests {
         {
             assert_eq!(normalize_path(Path::new(path)), Path::new(expected), "{path}");
         }
+    }
+
+    /// The unresolved reference itself would become the secret.
+    #[test]
+    fn a_secret_behind_a_byte_order_mark_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("secrets");
+        fs::write(&file, "\u{feff}first=a\nsecond=b\n").unwrap();
+
+        let error = value_in_file(&file, "first").unwrap_err().to_string();
+        assert!(error.contains("byte order mark"), "{error}");
+        assert_eq!(value_in_file(&file, "second").unwrap().as_deref(), Some("b"));
     }
 }

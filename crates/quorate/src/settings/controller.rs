@@ -8,8 +8,8 @@ use quorate_node::io::Address;
 use quorate_types::{Endpoint, NodeId, VersionRange, Voter, VoterSet};
 
 use super::authorizer::read_authorizer;
-use super::config_providers::compile_name_pattern;
 use super::listeners::{ListenerSettings, read_listeners};
+use super::protected_topics::read_protected_topics;
 use super::quotas::{check_failed_authentication_delay, read_quotas};
 use super::{ProcessRoles, Settings, SettingsError, addresses, related_settings};
 
@@ -214,39 +214,6 @@ fn read_metrics_address(settings: &Settings) -> Result<Option<Address>, Settings
     .transpose()
 }
 
-fn read_protected_topics(settings: &Settings) -> Result<Option<ProtectedTopics>, SettingsError> {
-    let Some(pattern) = settings.text_value(ProtectedTopics::KEY) else {
-        return Ok(None);
-    };
-    let invalid = |problem: &str| settings.setting_error(ProtectedTopics::KEY, problem);
-
-    // No topic has a comma in its name, so a list would silently protect nothing.
-    let outside_braces = |part: &str| part.split('{').next().unwrap_or_default().contains(',');
-    if pattern.split('}').any(outside_braces) {
-        return Err(invalid("it is a regular expression, not a list; separate names with |"));
-    }
-
-    // As a regular expression, the glob `payments*` does not match `payments.eu`.
-    if let Some(star) = find_glob_star(pattern) {
-        let (before, after) = pattern.split_at(star);
-        return Err(invalid(&format!(
-            "it is a regular expression, in which * only repeats the character before it; write {before}.{after}"
-        )));
-    }
-
-    let names = compile_name_pattern(pattern).map_err(|problem| invalid(&problem))?;
-    Ok(Some(ProtectedTopics::new(pattern, move |topic| names.is_match(topic))))
-}
-
-/// The position of the first `*` after a plain character of a name. A class such as `\d` is not
-/// plain.
-fn find_glob_star(pattern: &str) -> Option<usize> {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_');
-    pattern.match_indices('*').map(|(star, _)| star).find(|star| {
-        pattern[..*star].strip_suffix(is_plain).is_some_and(|rest| !rest.ends_with('\\'))
-    })
-}
-
 /// Builds an entry of a voter set, for a controller that listens at `address`.
 pub fn voter_at(
     address: Address,
@@ -399,6 +366,62 @@ mod tests {
         let advertised = "listeners=A://:9093,B://:9094\nadvertised.listeners=A://";
         assert_eq!(endpoints(&format!("{advertised}public:3")), "A://public:3");
         assert!(endpoints(&format!("{advertised}:3")).ends_with(":3"));
+    }
+
+    #[test]
+    fn protected_topics_with_a_part_that_can_never_match_are_rejected() {
+        let too_long = format!("orders|{}", "n".repeat(250));
+        for pattern in [
+            r#""orders|payments""#,
+            "'orders'",
+            r#"["orders"]"#,
+            "\u{201c}orders\u{201d}",
+            "orders;payments",
+            "orders payments",
+            "orders | payments",
+            "audit|orders;payments",
+            "prod-(eu|us;asia)",
+            "orders(;payments)?",
+            "orders # and nothing else",
+            "orders\u{a0}",
+            "\u{feff}orders",
+            "/orders/",
+            r"orders\\|payments",
+            r"orders\\spayments",
+            "$TOPICS",
+            "^orders$^payments$",
+            "orders^payments",
+            "^$",
+            "|",
+            &too_long,
+        ] {
+            let text = format!("{DYNAMIC_QUORUM}quorate.protected.topics={pattern}");
+            let error = controller(&text).expect_err(pattern).to_string();
+            assert!(error.starts_with("c.properties:7: quorate.protected.topics="), "{error}");
+        }
+    }
+
+    #[test]
+    fn protected_topics_that_can_match_are_accepted() {
+        for pattern in [
+            "orders|payments[.].*|__.*",
+            "orders  ",
+            "orders|",
+            "^orders$|^payments$",
+            "(^payments$)|(^orders$)",
+            "(?i)ORDERS",
+            "(?x) orders | payments",
+            "[^;/ ]+",
+            "[a-z ]{1,20}",
+            "orders(-eu)?",
+            "orders$.*",
+            r"orders\\s*",
+            r".*\\borders\\b.*",
+        ] {
+            let text = format!("{DYNAMIC_QUORUM}quorate.protected.topics={pattern}");
+            let protected = controller(&text).unwrap().protected_topics.unwrap();
+            assert!(protected.contains("orders"), "{pattern}");
+        }
     }
 
     #[test]

@@ -44,8 +44,11 @@ impl Environment {
     /// Selects the node's variables from `variables`, for example from [`std::env::vars_os`].
     pub fn new<T: Into<OsString>>(variables: impl IntoIterator<Item = (T, T)>) -> Environment {
         let to_text = |text: T| text.into().to_string_lossy().into_owned();
+
+        // The first variable of an environment file can keep the file's byte order mark.
+        let to_name = |name: T| to_text(name).trim_start_matches('\u{feff}').to_owned();
         let mut variables: BTreeMap<String, String> =
-            variables.into_iter().map(|(name, value)| (to_text(name), to_text(value))).collect();
+            variables.into_iter().map(|(name, value)| (to_name(name), to_text(value))).collect();
 
         let system_properties =
             SystemProperties::parse(variables.get(KAFKA_OPTS).map_or("", String::as_str));
@@ -215,6 +218,17 @@ mod tests {
         ] {
             assert_eq!(unescape("KAFKA_A", value).unwrap(), expected, "{value:?}");
         }
+    }
+
+    #[test]
+    fn no_protection_is_lost_by_the_spelling_of_its_variable() {
+        let settings = read(&[("\u{feff}KAFKA_DELETE_TOPIC_ENABLE", "false")]).unwrap();
+        assert!(!settings.boolean_value("delete.topic.enable"));
+
+        // The underscore of a listener's name must be doubled.
+        let variable = "KAFKA_LISTENER_NAME_SASL_SSL_SSL_CLIENT_AUTH";
+        let error = read(&[(variable, "required")]).unwrap_err().to_string();
+        assert!(error.ends_with("KAFKA_LISTENER_NAME_SASL__SSL_SSL_CLIENT_AUTH?"), "{error}");
     }
 
     #[test]

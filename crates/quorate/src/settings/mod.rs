@@ -2,8 +2,9 @@
 //!
 //! Use this module to configure a node the way Kafka is configured. An error names the file, the
 //! line and the allowed values, and all errors in a file are reported together. Broker keys are
-//! accepted, so that brokers and controllers can share a file. An unknown key causes a warning. The
-//! protocols `SSL` and `SASL_SSL` are an error without the feature `key-stores`.
+//! accepted, so that brokers and controllers can share a file. An unknown key causes a warning,
+//! unless it is a misspelt protection. The protocols `SSL` and `SASL_SSL` are an error without the
+//! feature `key-stores`.
 //!
 //! As with Kafka's scripts, the variable `KAFKA_OPTS` of the process can name a JAAS file, even if
 //! the other settings come from a properties file.
@@ -23,6 +24,7 @@ mod controller_spec;
 #[cfg(feature = "key-stores")]
 mod encrypted_keys;
 mod environment;
+mod hidden_keys;
 mod jaas;
 mod jaas_file;
 #[cfg(feature = "key-stores")]
@@ -34,6 +36,7 @@ mod log_directories;
 mod node;
 #[cfg(feature = "key-stores")]
 mod principal_mapping;
+mod protected_topics;
 mod quotas;
 mod related_settings;
 mod sasl;
@@ -374,6 +377,8 @@ impl Settings {
     }
 
     fn check_settings(&mut self) -> Result<(), SettingsError> {
+        hidden_keys::check_hidden_keys(self)?;
+
         let mut errors = Vec::new();
         for (name, entry) in &self.entries {
             match file_key(name).or_else(|| setting_key::find_listener_setting(name)) {
@@ -482,6 +487,56 @@ mod tests {
                 "server.properties:3: unknown key num.partition; did you mean num.partitions?",
             ]
         );
+    }
+
+    #[test]
+    fn a_key_behind_a_byte_order_mark_is_rejected() {
+        for line in ["quorate.protected.topics=orders", "  min.insync.replicas=3", "log.dirs /a"] {
+            let error = read(&format!("\u{feff}{line}\n"), &[]).expect_err(line).to_string();
+            assert!(error.starts_with("server.properties:1: "), "{error}");
+            assert!(error.contains("byte order mark"), "{error}");
+        }
+        for line in ["", "# a comment", "  # a comment", "!a comment"] {
+            read(&format!("\u{feff}{line}\ndelete.topic.enable=false"), &[]).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_misspelt_key_that_protects_something_is_rejected() {
+        let listeners = "listener.security.protocol.map=CONTROLLER:SSL,MY_NET:SSL";
+        let client_auth = "listener.name.controller.ssl.client.auth";
+        for (key, meant) in [
+            ("quorate.protected.topic", "quorate.protected.topics"),
+            ("\u{a0}quorate.protected.topics", "quorate.protected.topics"),
+            ("delete.topics.enable", "delete.topic.enable"),
+            ("AUTHORIZER_CLASS_NAME", "authorizer.class.name"),
+            (r#""ssl.client.auth""#, "ssl.client.auth"),
+            ("listener.name.CONTROLLER.ssl.client.auth", client_auth),
+            ("listener.name.controler.ssl.client.auth", client_auth),
+            ("listener.name.controller.ssl.client.auht", client_auth),
+            ("listener.name.my.net.ssl.client.auth", "listener.name.my_net.ssl.client.auth"),
+        ] {
+            let error = read(&format!("{listeners}\n{key}=required"), &[]).expect_err(key);
+            assert!(error.to_string().ends_with(&format!("did you mean {meant}?")), "{error}");
+        }
+
+        // Brokers with other listeners may share the file.
+        for key in [client_auth, "listener.name.clients.ssl.client.auth"] {
+            read(&format!("{listeners}\n{key}=required"), &[]).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_protection_with_quotes_or_a_comment_is_rejected() {
+        for line in [
+            r#"delete.topic.enable="false""#,
+            "delete.topic.enable=false # for now",
+            "ssl.client.auth='required'",
+            "listener.name.ssl.ssl.client.auth=required;",
+        ] {
+            let error = read(line, &[]).expect_err(line).to_string();
+            assert!(error.starts_with(&format!("server.properties:1: {line}: must")), "{error}");
+        }
     }
 
     #[test]
