@@ -100,9 +100,9 @@ class Configs:
             if config["name"] == "min.insync.replicas" and name == "":  # which cannot be deleted
                 config.update(configOperation=SET, value="1")
         undone = {"resources": [{"resourceType": BROKER, "resourceName": name, "configs": undo}]}
-        # A long run must see each intended difference, and this read-only key is rarely chosen.
+        # A long run must see each intended difference, and these read-only keys are rarely chosen.
         if name == "3000" and len(configs) == 4:
-            touched[name].add("sasl.server.max.receive.size")
+            touched[name].update(["sasl.server.max.receive.size", "default.replication.factor"])
         requests = [("IncrementalAlterConfigs", 1, change), self._describe(BROKER, touched)]
         return Case(requests, [("IncrementalAlterConfigs", 1, undone)])
 

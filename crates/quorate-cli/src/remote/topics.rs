@@ -365,24 +365,35 @@ fn topic_json(topic: &DescribeTopicPartitionsResponseTopic) -> TopicJson<'_> {
 struct TopicOutcome {
     name: String,
     id: Option<String>,
+    /// That of a new topic, if it is known and the topic has replicas.
+    replication_factor: Option<i16>,
     /// The outcome, or the error.
     result: Result<&'static str, String>,
 }
 
 /// A [`TopicOutcome`] in JSON.
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 struct OutcomeJson<'a> {
     error: Option<&'a String>,
     id: Option<&'a str>,
     name: &'a str,
     outcome: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replication_factor: Option<i16>,
 }
 
 /// Prints the results. Returns `false` if there was an error.
 fn print_topic_outcomes(outcomes: &[TopicOutcome], as_json: bool) -> bool {
     for outcome in outcomes.iter().filter(|_| !as_json) {
+        let factor =
+            outcome.replication_factor.map(|factor| format!(", replication factor {factor}"));
         match &outcome.result {
-            Ok(done) => output::print_line(format_args!("{} {done}", outcome.name)),
+            Ok(done) => output::print_line(format_args!(
+                "{} {done}{}",
+                outcome.name,
+                factor.unwrap_or_default()
+            )),
             Err(error) => output::print_error(format_args!("{}: {error}", outcome.name)),
         }
     }
@@ -394,6 +405,7 @@ fn print_topic_outcomes(outcomes: &[TopicOutcome], as_json: bool) -> bool {
                 id: outcome.id.as_deref(),
                 outcome: outcome.result.as_ref().ok().copied(),
                 error: outcome.result.as_ref().err(),
+                replication_factor: outcome.replication_factor,
             })
             .collect();
         output::print_json(&items);
@@ -438,7 +450,12 @@ impl CreateTopics {
                 ErrorCode::TopicAlreadyExists if self.if_not_exists => Ok("already exists"),
                 code => Err(error_text(code, &topic.error_message)),
             };
+
+            // The response has no factor for a client that may not describe the topic's settings.
+            let factor = topic.replication_factor.max(self.replication_factor);
+            let has_factor = topic.error_code.is_none() && !self.single_owner && factor > 0;
             TopicOutcome {
+                replication_factor: has_factor.then_some(factor),
                 name: topic.name,
                 id: topic.topic_id.non_zero().map(|id| id.to_string()),
                 result,
@@ -463,7 +480,7 @@ impl DeleteTopics {
                 Err(ErrorCode::UnknownTopicOrPartition) if self.if_exists => Ok("does not exist"),
                 Err(code) => Err(error_text(code, &None)),
             };
-            outcomes.push(TopicOutcome { name, id: None, result });
+            outcomes.push(TopicOutcome { name, id: None, replication_factor: None, result });
         }
 
         if !names_by_id.is_empty() {
@@ -526,6 +543,7 @@ impl DeleteTopics {
             TopicOutcome {
                 name: names_by_id.get(&topic.topic_id).cloned().unwrap_or_default(),
                 id: topic.topic_id.non_zero().map(|id| id.to_string()),
+                replication_factor: None,
                 result,
             }
         });

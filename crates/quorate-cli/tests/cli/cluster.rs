@@ -174,11 +174,17 @@ fn topics_are_managed_through_a_broker() {
         created = topics(&create);
     }
     assert_eq!(created.0, Some(0), "{created:?}\n{}", cluster.logs());
-    assert_eq!(created.1, "orders created\naudit created\n");
+    assert_eq!(
+        created.1,
+        "orders created, replication factor 1\naudit created, replication factor 1\n"
+    );
     assert!(topics(&create).2.contains("TOPIC_ALREADY_EXISTS"));
     assert_eq!(topics(&["create", "orders", "-r", "1", "--if-not-exists"]).0, Some(0));
     // The default number of partitions is an override on the command line.
-    assert_eq!(topics(&["create", "by-default", "-r", "1", "--validate-only"]).0, Some(0));
+    let (code, printed, _) =
+        topics(&["create", "by-default", "-r", "1", "--validate-only", "--json"]);
+    assert_eq!(code, Some(0));
+    assert_eq!(serde_json::from_str::<Value>(&printed).unwrap()[0]["replicationFactor"], 1);
 
     let wait_for_topics = |names: &[&str]| {
         let until = Instant::now() + Duration::from_secs(20);

@@ -19,6 +19,7 @@ use super::describe_configs::DescribeConfigsContext;
 use super::effective_config::ConfigSource;
 use super::group_configs::clamp_to_limits;
 use crate::ApiError;
+use crate::replication::default_factor::{DEFAULT_REPLICATION_FACTOR, built_in_factor};
 
 /// A setting of the node that responds. Secret values are not stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -121,6 +122,11 @@ fn config_value_in_source(
                 Some(own) => Some(own.value.clone().unwrap_or_default()),
                 None => context.static_configs.get(name).cloned(),
             }
+        }
+
+        // A broker cannot tell whether the controllers of an older cluster are Kafka's.
+        _ if name == DEFAULT_REPLICATION_FACTOR => {
+            Some(built_in_factor(context.image, !context.is_broker).to_string())
         }
 
         _ => match config_key(Scope::Node, name) {

@@ -45,7 +45,7 @@ pub struct ControllerConfig {
     pub num_partitions: i32,
     /// `default.replication.factor`: the number of replicas of such a topic. The default, −1, means
     /// three in a cluster with [safe defaults](quorate_metadata::MetadataImage::has_safe_defaults),
-    /// and one in other clusters.
+    /// and on a full node in any cluster with three usable brokers. Elsewhere it means one.
     pub default_replication_factor: i16,
     /// `quorate.create.partitions.enable`: whether Kafka's request CreatePartitions is allowed
     /// although no node has a Kafka listener. More partitions change the partition of most keys, so

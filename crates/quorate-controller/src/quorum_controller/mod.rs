@@ -31,12 +31,14 @@ use quorate_protocol::messages::{ControllerRegistrationRequest, Request, Respons
 use quorate_protocol::records::{MetadataRecord, VersionedRecord};
 use quorate_types::{IncarnationId, MonoTime, NodeId, Offset};
 
+use crate::NodeSetting;
 use crate::acls::node_identity::{check_node_request, sending_node};
 use crate::acls::required_operations::{cluster_authorization_error, denied_cluster_operation};
 use crate::cluster::ClusterControlManager;
 use crate::configuration::TopicConfigResolver;
 use crate::plugins::timer::{Clock, Operation, PluginTime, PluginTimer, TimedPlacer};
 use crate::replication::ReplicationControlManager;
+use crate::replication::default_factor::DEFAULT_REPLICATION_FACTOR;
 use crate::replication::log_reads::LogReader;
 use crate::replication::reported_logs::TrustedBroker;
 use crate::{
@@ -110,6 +112,26 @@ pub struct QuorumController {
     log_reader: Option<LogReader>,
     /// From which level of safe defaults this controller must not create a cluster, and why.
     bootstrap_refusal: Option<(u8, String)>,
+    is_full_node: bool,
+}
+
+/// Gives new topics three replicas in every cluster, and describes a configured factor. An own
+/// driver may have brokers that cannot replicate, so only the full node calls this.
+pub fn for_full_node(mut controller: QuorumController) -> QuorumController {
+    // The user's code may have changed the factor of the file.
+    let ControllerConfig { described_settings, default_replication_factor: factor, .. } =
+        &mut controller.config;
+    described_settings.retain(|setting| setting.name() != DEFAULT_REPLICATION_FACTOR);
+    if *factor != -1 {
+        let value = factor.to_string();
+        described_settings.push(NodeSetting::new(
+            DEFAULT_REPLICATION_FACTOR,
+            Some(&value),
+            true,
+            None,
+        ));
+    }
+    QuorumController { is_full_node: true, ..controller }
 }
 
 /// Makes a controller fail with this reason instead of creating a cluster whose safe defaults have
@@ -151,6 +173,7 @@ impl QuorumController {
             min_isr_warning: Once::new(),
             log_reader: None,
             bootstrap_refusal: None,
+            is_full_node: false,
         }
     }
 
@@ -164,6 +187,7 @@ impl QuorumController {
         QuorumController {
             log_reader: self.log_reader,
             bootstrap_refusal: self.bootstrap_refusal,
+            is_full_node: self.is_full_node,
             ..timed
         }
     }
@@ -263,8 +287,11 @@ impl QuorumController {
     }
 
     pub(crate) fn replication(&self) -> ReplicationControlManager<'_, QuorumController> {
-        ReplicationControlManager::new(self)
-            .with_topic_defaults(self.config.num_partitions, self.config.default_replication_factor)
+        ReplicationControlManager::new(self).with_topic_defaults(
+            self.config.num_partitions,
+            self.config.default_replication_factor,
+            self.is_full_node,
+        )
     }
 }
 

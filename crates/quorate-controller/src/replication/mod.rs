@@ -51,6 +51,7 @@ mod assignment_senders;
 mod balancer_moves;
 mod change_builder;
 mod create_partitions;
+pub(crate) mod default_factor;
 mod elect_leaders;
 mod election;
 pub(crate) mod election_reasons;
@@ -99,6 +100,7 @@ pub(crate) struct ReplicationControlManager<'a, C> {
     controller: &'a C,
     default_partitions: i32,
     default_replication_factor: i16,
+    is_full_node: bool,
 }
 
 impl<'a, C: ControllerContext> ReplicationControlManager<'a, C> {
@@ -109,13 +111,20 @@ impl<'a, C: ControllerContext> ReplicationControlManager<'a, C> {
             controller,
             default_partitions: 1,
             default_replication_factor: 1,
+            is_full_node: false,
         }
     }
 
     /// Sets `num.partitions` and `default.replication.factor`, which apply if a request for a new
-    /// topic specifies −1.
+    /// topic specifies −1. The full node has a [safer default](default_factor) for the factor.
     #[must_use]
-    pub fn with_topic_defaults(mut self, partitions: i32, replication_factor: i16) -> Self {
+    pub fn with_topic_defaults(
+        mut self,
+        partitions: i32,
+        replication_factor: i16,
+        is_full_node: bool,
+    ) -> Self {
+        self.is_full_node = is_full_node;
         self.default_partitions = partitions;
         self.default_replication_factor = replication_factor;
         self

@@ -27,9 +27,6 @@ use crate::shards::{check_single_owner_topic, take_single_owner_config};
 /// Removing this many partitions takes about as long as a record.
 const REMOVED_PARTITIONS_PER_BUDGET_UNIT: usize = 8;
 
-/// With a minimum ISR of 2, three replicas accept writes while one broker restarts.
-const SAFE_REPLICATION_FACTOR: usize = 3;
-
 /// A new topic whose replicas are chosen, but which is not written yet.
 #[derive(Debug)]
 pub(crate) struct TopicPlan {
@@ -109,12 +106,17 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         let placer = self.controller.placer();
         let partitions = if is_single_owner {
             check_single_owner_topic(proposal.image(), topic)?;
-            let spec =
-                PlacementSpec { replication_factor: 1, ..self.placement_spec(topic, || Ok(1))? };
+            let spec = PlacementSpec { replication_factor: 1, ..self.placement_spec(topic, 1)? };
             self.shards().place_new_shards(proposal, &topic.name, &configs, spec)?
         } else if topic.assignments.is_empty() {
-            let spec = self.placement_spec(topic, || self.default_factor(proposal))?;
-            self.place_partitions(proposal, cache, &topic.name, &configs, spec)?
+            let mut place = |proposal: &mut Proposal<'_, C>, factor| {
+                let spec = self.placement_spec(topic, factor)?;
+                self.place_partitions(proposal, cache, &topic.name, &configs, spec)
+            };
+            match topic.replication_factor {
+                -1 => self.place_with_default_factor(proposal, place)?,
+                factor => place(proposal, factor)?,
+            }
         } else {
             let listed =
                 manually_assigned_partitions(ActiveBrokers::from_proposal(proposal), topic)?;
@@ -207,10 +209,10 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     fn placement_spec(
         &self,
         topic: &CreatableTopic,
-        default_factor: impl FnOnce() -> Result<i16, ApiError>,
+        default_factor: i16,
     ) -> Result<PlacementSpec, ApiError> {
         let replication_factor = match topic.replication_factor {
-            -1 => default_factor()?,
+            -1 => default_factor,
             factor if factor > 0 => factor,
             _ => {
                 let message =
@@ -230,32 +232,6 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         check_partition_count(partitions)?;
 
         Ok(PlacementSpec { start_partition: 0, partitions, replication_factor })
-    }
-
-    /// The number of replicas of a topic whose request names none.
-    fn default_factor(&self, proposal: &Proposal<'_, C>) -> Result<i16, ApiError> {
-        if self.default_replication_factor != -1 {
-            return Ok(self.default_replication_factor);
-        }
-        let image = proposal.image();
-        if !image.has_safe_defaults() {
-            return Ok(1);
-        }
-
-        // A single voter is a laptop or a test. Elsewhere the missing brokers are probably still
-        // starting, and the topic would keep too few replicas for ever.
-        let brokers = image.data_brokers();
-        let count = brokers.take(SAFE_REPLICATION_FACTOR).count();
-        let is_only_voter = proposal.other_voters().is_some_and(|others| others.is_empty());
-        if count < SAFE_REPLICATION_FACTOR && !is_only_voter {
-            let message = format!(
-                "A topic without a replication factor gets {SAFE_REPLICATION_FACTOR} replicas, but \
-                 the number of registered brokers is {count}. Start more brokers, name a factor, \
-                 or set default.replication.factor on the controllers."
-            );
-            return Err(ApiError::new(ErrorCode::InvalidReplicationFactor, message));
-        }
-        Ok(count.max(1) as i16)
     }
 }
 

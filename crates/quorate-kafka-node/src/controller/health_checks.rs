@@ -40,7 +40,7 @@ use super::published_state::{ControllerView, PublishedState};
 use super::split_brain::SplitBrainDetector;
 use crate::codec::KafkaCodec;
 use crate::health::{
-    HealthReport, HealthRequest, LowMinIsrScan, MAX_EXAMPLES, MIN_INSYNC_REPLICAS, MetadataReport,
+    DurabilityScan, HealthReport, HealthRequest, MAX_EXAMPLES, MIN_INSYNC_REPLICAS, MetadataReport,
     Outage, PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes, balancer_problems,
     broker_problems, certificate_problems, default_min_isr, format_count, lookup_problem,
     quorum_problems, refused_brokers_problem, scram_problem, slow_controller_problems,
@@ -98,7 +98,7 @@ enum Stage {
 struct Scan {
     partitions: PartitionScan,
     /// `None` in the check of an outage.
-    low_min_isr: Option<LowMinIsrScan>,
+    durability: Option<DurabilityScan>,
     /// The end of the metadata that is checked.
     end: Offset,
     /// The result without the partitions.
@@ -294,12 +294,12 @@ impl CheckedNode<'_> {
         }
 
         let overdue = self.published.shard_timers.overdue(now.mono);
-        let low_min_isr =
-            outage.is_none().then(|| LowMinIsrScan::new(image.clone(), default_min_isr));
+        let durability =
+            outage.is_none().then(|| DurabilityScan::new(image.clone(), default_min_isr));
         let partitions = PartitionScan::new(image.clone(), default_min_isr, overdue, outage);
         Stage::Scanning(Box::new(Scan {
             partitions,
-            low_min_isr,
+            durability,
             end: self.published_end(),
             report,
             next_offline: Some(SelectionPosition::default()),
@@ -388,7 +388,7 @@ impl CheckedNode<'_> {
             scan.next_offline = chunk.next;
         }
         scan.partitions.run_step(PARTITIONS_PER_ROUND)
-            && scan.low_min_isr.as_mut().is_none_or(|topics| topics.run_step(PARTITIONS_PER_ROUND))
+            && scan.durability.as_mut().is_none_or(|topics| topics.run_step(PARTITIONS_PER_ROUND))
             && scan.next_offline.is_none()
     }
 
@@ -399,7 +399,7 @@ impl CheckedNode<'_> {
         request: &HealthRequest,
         context: &RequestContext,
     ) -> MetadataReport {
-        let Scan { mut partitions, low_min_isr, mut report, needing_operator, .. } = scan;
+        let Scan { mut partitions, durability, mut report, needing_operator, .. } = scan;
         for example in &mut partitions.health.offline.examples {
             if let Some(topic) = self.published.image.topics().by_name(&example.topic) {
                 let missing = self.explain(now, PartitionId::new(topic.id(), example.index));
@@ -426,7 +426,7 @@ impl CheckedNode<'_> {
         for problem in &mut problems {
             problem.partitions.examples.retain(|example| is_visible(&example.topic));
         }
-        report.notes.extend(low_min_isr.and_then(|topics| topics.note(is_visible)));
+        report.notes.extend(durability.iter().flat_map(|topics| topics.notes(is_visible)));
         if request.without().is_none() {
             let status = self.replica.engine.soft_state().map(|soft| soft.balancer.status());
             let shows_names = authorizer.allows_cluster(AclOperation::ALTER);

@@ -34,6 +34,7 @@ mod voter_history;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use quorate_controller::__private::for_full_node;
 use quorate_controller::{ControllerConfig, ControllerTask, QuorumController};
 use quorate_engine::{CommandHandler, CommandId, EngineConfig, EngineError, ErrorCause};
 use quorate_metadata::authorizer::Principal;
@@ -152,7 +153,7 @@ impl ControllerNode {
         let engine = config.engine;
 
         // The engine sets the id only in a leader, but a standby changes its log levels too.
-        let mut controller = config.controller;
+        let mut controller = for_full_node(config.controller);
         controller.set_node_id(quorum.raft.local.id);
 
         let mut registration = ControllerRegistrationManager::new(

@@ -15,7 +15,7 @@
 
 mod balancer;
 mod controllers;
-mod low_min_isr;
+mod durability;
 mod messages;
 mod partitions;
 mod problem;
@@ -43,7 +43,7 @@ pub(crate) use self::controllers::{
     refused_brokers_problem, scram_problem, split_brain_problem, unknown_voters_problem,
     wrong_address_problem,
 };
-pub(crate) use self::low_min_isr::LowMinIsrScan;
+pub(crate) use self::durability::DurabilityScan;
 pub(crate) use self::partitions::{MIN_INSYNC_REPLICAS, Outage, PartitionScan};
 pub use self::partitions::{PartitionExample, PartitionHealth, PartitionList, default_min_isr};
 pub(crate) use self::problem::format_count;

@@ -142,7 +142,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
         is_for_topics: true,
         keys: &[
             supported_key("num.partitions", ""),
-            supported_key("default.replication.factor", "if you do not set this key, [a new cluster](../docs/compatibility.md#safer-defaults) uses 3"),
+            supported_key("default.replication.factor", "the default [depends on the brokers](../docs/compatibility.md#safer-defaults) if there are fewer than three").with_default("3"),
             supported_key("min.insync.replicas", "if you do not set this key, [a new cluster](../docs/compatibility.md#safer-defaults) stores 2"),
             supported_key("quorate.create.partitions.enable", "quorate only: allows the request CreatePartitions although no node has a Kafka listener. More partitions [change the partition of most keys](../docs/shards.md#add-shards)"),
             supported_key("delete.topic.enable", ""),
