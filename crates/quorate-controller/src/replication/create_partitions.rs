@@ -9,7 +9,9 @@ use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate_types::{ErrorCode, LeaderEpoch, TopicId};
 
 use super::ReplicationControlManager;
-use super::replica_assignment::{InitialReplicaStates, PlacementCache, check_partition_count};
+use super::replica_assignment::{
+    InitialReplicaStates, PlacementCache, check_directory_names, check_partition_count,
+};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError};
 use crate::partitions::active_brokers::ActiveBrokers;
@@ -167,6 +169,7 @@ fn added_partitions(
         return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
     }
     check_partition_count(count)?;
+    check_directory_names(&request.name, request.count as usize)?;
 
     // Start at the leader epoch of the first partition. Records that were lost in a disaster
     // recovery may have added these partitions already, and users fence their storage with the

@@ -23,6 +23,9 @@ use crate::records::NewPartition;
 /// written in one step, and a replication factor can be as large as the cluster.
 const MAX_PLACED_REPLICAS: usize = 100_000;
 
+/// The limit of common file systems.
+const MAX_FILE_NAME_BYTES: usize = 255;
+
 /// A record with this many replicas takes about as long as one more record.
 const REPLICAS_PER_BUDGET_UNIT: usize = 8;
 
@@ -40,6 +43,22 @@ pub(super) fn check_partition_count(count: i32) -> Result<(), ApiError> {
     if count > MAX_NEW_PARTITIONS {
         let message = format!("{count} partitions are too many for one request");
         return Err(ApiError::new(ErrorCode::PolicyViolation, message));
+    }
+    Ok(())
+}
+
+/// Checks that a topic can have `count` partitions. Brokers name the directory of a partition
+/// `TOPIC-INDEX`, and Kafka's broker takes its whole log directory offline if it cannot create one.
+pub(super) fn check_directory_names(topic: &str, count: usize) -> Result<(), ApiError> {
+    let digits = MAX_FILE_NAME_BYTES.saturating_sub(topic.len() + 1);
+    let max_count = 10_usize.saturating_pow(digits as u32);
+    if count > max_count {
+        let message = format!(
+            "A topic with a name of {} characters can have at most {max_count} partitions, because \
+             the name of a partition's directory is limited to {MAX_FILE_NAME_BYTES} bytes.",
+            topic.len()
+        );
+        return Err(ApiError::new(ErrorCode::InvalidPartitions, message));
     }
     Ok(())
 }

@@ -13,7 +13,9 @@ use quorate_types::{ErrorCode, LeaderEpoch, METADATA_TOPIC, NodeId, TopicId};
 
 use super::ReplicationControlManager;
 use super::change_builder::node_ids_from_wire;
-use super::replica_assignment::{InitialReplicaStates, PlacementCache, check_partition_count};
+use super::replica_assignment::{
+    InitialReplicaStates, PlacementCache, check_directory_names, check_partition_count,
+};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError};
 use crate::partitions::active_brokers::ActiveBrokers;
@@ -130,6 +132,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             )?;
             listed
         };
+        check_directory_names(&topic.name, partitions.len())?;
         Ok(TopicPlan { name: topic.name.clone(), configs, partitions, is_single_owner })
     }
 

@@ -466,6 +466,30 @@ fn an_invalid_number_of_replicas_or_partitions_is_explained() {
 }
 
 #[test]
+fn the_directory_name_of_a_new_partition_fits_255_bytes() {
+    let mut cluster = TestController::with_brokers(1);
+    let name = "n".repeat(249);
+    cluster.create_topic(placed_topic(&name, 5_000, 1));
+    for count in (10_000..=100_000).step_by(5_000) {
+        assert_eq!(cluster.create_partitions(&name, count, None).results[0].error_code, NoError);
+    }
+
+    let listed: Assignments<'_> = &[&[1]];
+    for assignments in [None, Some(listed)] {
+        let refusal = cluster.create_partitions(&name, 100_001, assignments).results.remove(0);
+        assert_eq!(refusal.error_code, ErrorCode::InvalidPartitions);
+        assert!(refusal.error_message.unwrap().contains("at most 100000 partitions"));
+    }
+    assert_eq!(cluster.image().topics().partition_count(), 100_000);
+}
+
+#[test]
+fn without_the_full_node_the_default_is_one_replica() {
+    let mut cluster = TestController::with_brokers(3);
+    assert_eq!(cluster.create_topic(placed_topic("t", 1, -1)).replication_factor, 1);
+}
+
+#[test]
 fn a_topic_that_a_request_names_three_times_is_not_deleted() {
     let mut cluster = TestController::with_brokers(1);
     let by_id = (None, cluster.create_assigned_topic("t", &[&[1]]).0);
