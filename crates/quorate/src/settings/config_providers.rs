@@ -173,10 +173,10 @@ impl ConfigProvider {
 fn value_in_file(file: &Path, key: &str) -> Result<Option<String>, ProviderError> {
     let failed = |reason| ProviderError::UnreadableFile { file: file.to_owned(), reason };
     let text = fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
-    let properties = properties::parse_properties_text(text.trim_prefix('\u{feff}'))
+    let properties = properties::parse_properties_text(&text)
         .map_err(|error| failed(format!("line {}: {error}", error.line)))?;
 
-    // The unresolved reference would become the value, for example a password that anybody can guess.
+    // The unresolved reference would become the value, such as a password that anybody can guess.
     if properties.first().is_some_and(|first| first.key.strip_prefix('\u{feff}') == Some(key)) {
         return Err(failed(format!("{key} is behind a byte order mark; save the file without it")));
     }
@@ -325,14 +325,6 @@ mod tests {
                 (value, &[value.to_owned()][..])
             );
         }
-    }
-
-    #[test]
-    fn a_byte_order_mark_does_not_hide_the_first_key() {
-        let (directory, providers) = providers("");
-        fs::write(directory.path().join("marked"), "\u{feff}a=1\rb=2\r").unwrap();
-        let value = "${file:DIR/marked:a}${file:DIR/marked:b}";
-        assert_eq!(resolve(&providers.unwrap(), directory.path(), value).unwrap().text, "12");
     }
 
     #[test]
