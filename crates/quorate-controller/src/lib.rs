@@ -170,7 +170,7 @@ pub mod __private {
         acl_operation_name, cluster_authorization_error, denied_cluster_operation,
         required_cluster_operation,
     };
-    pub use crate::acls::spelling::{check_principal, has_stray_characters};
+    pub use crate::acls::spelling::{MisspeltPrincipal, check_principal, has_stray_characters};
     pub use crate::client_quotas::hosts_to_resolve;
     pub use crate::cluster::describe_cluster::{DescribeClusterContext, describe_cluster};
     pub use crate::configuration::is_sensitive_config;

@@ -147,7 +147,7 @@ impl Entry {
     /// leave the access open.
     fn check_names(&self) -> anyhow::Result<()> {
         let principal: Principal = self.principal.parse()?;
-        check_principal(&principal).map_err(anyhow::Error::msg)?;
+        check_principal(&principal)?;
 
         // The subject of a wildcard certificate contains a star.
         let is_subject = principal.name.contains('=');

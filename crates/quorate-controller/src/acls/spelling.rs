@@ -6,6 +6,17 @@
 
 use quorate_metadata::authorizer::Principal;
 
+/// A principal that no client can have.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "no client has the principal {text:?}; write User:{meant} for one principal, without quotes or spaces"
+)]
+#[non_exhaustive]
+pub struct MisspeltPrincipal {
+    text: String,
+    meant: String,
+}
+
 /// Whether a name has the quotes, spaces or invisible characters that files and scripts leave.
 pub fn has_stray_characters(name: &str) -> bool {
     name != name.trim()
@@ -19,19 +30,16 @@ pub fn has_stray_characters(name: &str) -> bool {
 /// `User`.
 ///
 /// # Errors
-/// A message with the right form.
-pub fn check_principal(principal: &Principal) -> Result<(), String> {
+/// If no client can.
+pub fn check_principal(principal: &Principal) -> Result<(), MisspeltPrincipal> {
     let Principal { kind, name } = principal;
     let is_misspelt = |part: &str| part.is_empty() || has_stray_characters(part);
     let is_list = [",User:", ";User:", " User:", "|User:"].iter().any(|next| name.contains(next));
     let has_wrong_case = kind != "User" && kind.eq_ignore_ascii_case("User");
     if !kind.is_ascii() || is_misspelt(kind) || is_misspelt(name) || is_list || has_wrong_case {
-        let text = principal.to_string();
-        let name =
-            if is_misspelt(name) || is_list { "NAME" } else { name.trim_end_matches(['"', '\'']) };
-        return Err(format!(
-            "no client has the principal {text:?}; write User:{name} for one principal, without quotes or spaces"
-        ));
+        let name = if is_misspelt(name) || is_list { "NAME" } else { name };
+        let meant = name.trim_end_matches(['"', '\'']).to_owned();
+        return Err(MisspeltPrincipal { text: principal.to_string(), meant });
     }
     Ok(())
 }

@@ -103,7 +103,10 @@ fn parse_super_users(settings: &Settings) -> Result<BTreeSet<Principal>, Setting
             let principal =
                 text.parse().map_err(|problem| settings.setting_error(SUPER_USERS, problem))?;
             check_principal(&principal).map_err(|problem| {
-                settings.setting_error(SUPER_USERS, problem + ", and separate principals with ;")
+                settings.setting_error(
+                    SUPER_USERS,
+                    format!("{problem}, and separate principals with ;"),
+                )
             })?;
             Ok(principal)
         })

@@ -176,7 +176,7 @@ fn value_in_file(file: &Path, key: &str) -> Result<Option<String>, ProviderError
     let properties = properties::parse_properties_text(&text)
         .map_err(|error| failed(format!("line {}: {error}", error.line)))?;
 
-    // The unresolved reference would become the value, such as a password that anybody can guess.
+    // The unresolved reference would become the value, such as a password that is easy to guess.
     if properties.first().is_some_and(|first| first.key.strip_prefix('\u{feff}') == Some(key)) {
         return Err(failed(format!("{key} is behind a byte order mark; save the file without it")));
     }
