@@ -158,7 +158,8 @@ fn fencing_with_a_stale_epoch_does_nothing() {
 #[test]
 fn a_default_of_no_partitions_creates_no_topic() {
     let created = ManagerSandbox::with_brokers(1).run(|controller, proposal| {
-        let replication = ReplicationControlManager::new(controller).with_topic_defaults(0, 1);
+        let replication =
+            ReplicationControlManager::new(controller).with_topic_defaults(0, 1, false);
         let topic = topic("a", -1, 1);
         ItemError::separate(replication.create_topic(proposal, &topic))
     });
