@@ -31,11 +31,15 @@ impl<P> Raft<P> {
     /// Raft does not store the abstention. Store it before the first fetched record, and call this
     /// method after each start until [`is_abstaining`](Self::is_abstaining) has become false.
     ///
-    /// The call has no effect with one or two voters: every committed record is on all of them,
-    /// and no leader could be elected without this node.
+    /// The call has no effect on an empty log with one or two voters: every committed record is on
+    /// all of them, and no leader could be elected without this node.
     pub fn abstain_until_caught_up(&mut self, now: MonoTime) {
         self.advance_time(now);
-        if matches!(self.voters().len(), 1 | 2) || self.is_failed() {
+
+        // The voters in a part of the log may be fewer than the current ones.
+        let is_needed_for_quorum =
+            self.log_end() == Offset::ZERO && matches!(self.voters().len(), 1 | 2);
+        if is_needed_for_quorum || self.is_failed() {
             return;
         }
 

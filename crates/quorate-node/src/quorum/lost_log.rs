@@ -8,10 +8,11 @@
 //! proves that an empty log is a lost log:
 //!
 //! 1. While its log is empty, a voter asks the other voters and the bootstrap servers for the
-//!    registered controllers, until each has responded. The request is DescribeCluster, which
-//!    Kafka's controllers serve too.
+//!    registered controllers, until each has responded. It asks each new leader again, because
+//!    Kafka's controllers can tell only then. The request is DescribeCluster, which they serve too.
 //! 2. The voter takes no records from another voter that has not responded, because with records it
 //!    would no longer ask. It does not vote for such a voter either, unless that log is empty too.
+//!    A candidate that is not among its voters cannot be asked, and waits for any peer's response.
 //! 3. If a peer names the voter, the voter [abstains](quorate_raft::Raft::abstain_until_caught_up)
 //!    from elections. A marker file keeps that decision across restarts.
 //!
@@ -58,6 +59,10 @@ pub(super) struct LostLogCheck {
     silent_peers: BTreeMap<Peer, Option<u64>>,
     /// Until then, any silent peer may only be slower than a candidate.
     silent_after: MonoTime,
+    /// Whether the log is empty, and no peer has named this voter.
+    is_in_doubt: bool,
+    has_response: bool,
+    asked_leader: Option<NodeId>,
     has_marker: bool,
 }
 
@@ -73,6 +78,9 @@ impl LostLogCheck {
         LostLogCheck {
             silent_peers: peers.filter(|_| is_in_doubt).map(|peer| (peer, None)).collect(),
             silent_after: now + local.config.raft.election_timeout / 2,
+            is_in_doubt,
+            has_response: false,
+            asked_leader: None,
             has_marker,
         }
     }
@@ -83,8 +91,17 @@ impl LostLogCheck {
     }
 
     /// Whether a candidate has to repeat its request later.
-    pub(super) fn delays_vote(&self, vote: &VoteRequest, now: MonoTime) -> bool {
-        let may_know = vote.last.offset > Offset::ZERO && self.is_waiting_for(vote.candidate.id);
+    pub(super) fn delays_vote(
+        &self,
+        local: &LocalReplica,
+        vote: &VoteRequest,
+        now: MonoTime,
+    ) -> bool {
+        let is_unasked = match local.raft.voters().get(vote.candidate.id) {
+            Some(_) => self.is_waiting_for(vote.candidate.id),
+            None => self.is_in_doubt && !self.has_response,
+        };
+        let may_know = vote.last.offset > Offset::ZERO && is_unasked;
         may_know || (!self.silent_peers.is_empty() && now < self.silent_after)
     }
 
@@ -104,7 +121,14 @@ impl LostLogCheck {
         }
 
         if exists || local.raft.log_end() > Offset::ZERO {
+            self.is_in_doubt = false;
             self.silent_peers.clear();
+        }
+        if self.is_in_doubt
+            && let Some(leader) = local.raft.leader().filter(|leader| *leader != local.raft.id())
+            && self.asked_leader.replace(leader) != Some(leader)
+        {
+            self.silent_peers.insert(Peer::Voter(leader), None);
         }
 
         // The pool's backoff spaces the requests to a peer that is down.
@@ -142,6 +166,7 @@ impl LostLogCheck {
         }
 
         self.silent_peers.remove(&peer);
+        self.has_response = true;
         matches!(result, Ok(Response::DescribeCluster(response))
             if is_registered(response, &local.config.cluster_id, local.raft.id()))
     }

@@ -617,7 +617,7 @@ impl Quorum {
         }
 
         if let rpc::Request::Vote(vote) = &body
-            && self.lost_log_check.delays_vote(vote, now.mono)
+            && self.lost_log_check.delays_vote(&self.local, vote, now.mono)
         {
             let refusal = VoteResponse { error_code: REFUSAL, ..Default::default() };
             return self.request_handler(now).queue_response(from.0, refusal.into());

@@ -1,9 +1,10 @@
 //! A voter that has lost its log takes no part in elections until it has caught up.
 
-use quorate_raft::{Role, RpcError};
+use quorate_raft::{ElectionState, Role, RpcError};
 use quorate_types::{ControlRecord, Epoch, NodeId, Offset, OffsetAndEpoch};
 
-use crate::test_node::{TestNode, ms};
+use crate::node::voters;
+use crate::test_node::{TestNode, config, disk_with_log, ms};
 
 const LONG_LOG: OffsetAndEpoch = OffsetAndEpoch { offset: Offset(100), epoch: Epoch(1) };
 
@@ -52,4 +53,15 @@ fn an_abstention_lasts_until_the_log_reaches_the_first_high_watermark_of_a_leade
     let (fetch, _) = node.take_fetch();
     node.fail_request(fetch, RpcError::Disconnected);
     assert!(node.request_vote(2, 3, LONG_LOG));
+}
+
+#[test]
+fn an_abstention_is_resumed_although_the_fetched_records_name_only_two_voters() {
+    let election = ElectionState { epoch: Epoch(1), ..ElectionState::default() };
+    let mut state = disk_with_log(election, &[(1, 0)], 5);
+    state.static_voters = Some(voters(&[1, 2], false));
+
+    let mut node = TestNode::with_state(config(), state);
+    abstain(&mut node);
+    assert!(node.raft.is_abstaining());
 }

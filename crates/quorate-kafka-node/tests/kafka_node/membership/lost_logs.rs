@@ -164,21 +164,26 @@ fn a_voter_remembers_its_lost_log_when_the_peer_that_knew_is_gone() {
 }
 
 #[test]
-fn a_voter_with_an_outdated_list_of_voters_asks_the_bootstrap_servers() {
-    let mut site = Site::new(3, false);
-    let intact = site.start(&[1, 2, 3].map(controller));
-    let [lagging, formatted] = others(intact);
-    site.cluster.kill(lagging);
-    site.create_topic();
-    site.cluster.kill(intact);
+fn a_voter_with_an_outdated_list_of_voters_elects_no_stranger_unasked() {
+    for has_bootstrap_servers in [true, false] {
+        let mut site = Site::new(3, false);
+        let intact = site.start(&[1, 2, 3].map(controller));
+        let [lagging, formatted] = others(intact);
+        site.cluster.kill(lagging);
+        site.create_topic();
+        site.cluster.kill(intact);
 
-    let own = site.initial_voters.take().unwrap().get(formatted).unwrap().clone();
-    let voter = |id| (id, Voter { endpoints: vec![endpoint(id, "CONTROLLER")], ..own.clone() });
-    site.initial_voters = Some([formatted, NodeId(8), NodeId(9)].map(voter).into_iter().collect());
-    site.format_again(formatted);
-    site.cluster.start(formatted);
-    site.cluster.start(lagging);
-    site.assert_no_leader();
+        let own = site.initial_voters.take().unwrap().get(formatted).unwrap().clone();
+        let voter = |id| (id, Voter { endpoints: vec![endpoint(id, "CONTROLLER")], ..own.clone() });
+        let voters = [formatted, NodeId(8), NodeId(9)].map(voter);
+        site.initial_voters = Some(voters.into_iter().collect());
+        site.format_again(formatted);
+        site.cluster.config(formatted).bootstrap_servers.retain(|_| has_bootstrap_servers);
+        site.cluster.start(formatted);
+        site.cluster.start(lagging);
+        site.assert_no_leader();
+        site.assert_all_have_the_topic();
+    }
 }
 
 #[test]
