@@ -40,6 +40,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     pub(super) fn place_with_default_factor(
         &self,
         proposal: &mut Proposal<'_, C>,
+        own_min_isr: Option<usize>,
         mut place: impl FnMut(&mut Proposal<'_, C>, i16) -> Result<Vec<NewPartition>, ApiError>,
     ) -> Result<Vec<NewPartition>, ApiError> {
         if self.default_replication_factor != -1 {
@@ -66,8 +67,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         // An older cluster must still get each topic that works with one replica, although Kafka
         // keeps the registrations of brokers that are gone for good. If the metadata has no minimum
         // ISR, the files of the brokers may have the usual 2.
-        let min_isr =
-            if is_new_cluster { 1 } else { Durability::new(image).min_isr(None).unwrap_or(2) };
+        let min_isr = own_min_isr.or(Durability::new(image).min_isr(None)).unwrap_or(2);
+        let min_isr = if is_new_cluster { 1 } else { min_isr };
 
         // Only the placer knows how many brokers the marks and the rules of the topic leave.
         for factor in (2..=count).rev() {

@@ -116,7 +116,11 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 self.place_partitions(proposal, cache, &topic.name, &configs, spec)
             };
             match topic.replication_factor {
-                -1 => self.place_with_default_factor(proposal, place)?,
+                -1 => {
+                    let min_isr = configs.get(MIN_INSYNC_REPLICAS);
+                    let min_isr = min_isr.and_then(|text| text.trim().parse().ok());
+                    self.place_with_default_factor(proposal, min_isr, place)?
+                }
                 factor => place(proposal, factor)?,
             }
         } else {

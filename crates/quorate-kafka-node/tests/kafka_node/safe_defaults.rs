@@ -228,6 +228,20 @@ fn a_new_topic_of_an_existing_cluster_accepts_writes_while_brokers_are_down() {
     kill_until_fenced(&mut cluster, active, broker(3));
     assert_eq!(create(&mut cluster, active, "one-down", -1).replication_factor, 3);
 
+    let own = CreatableTopicConfig {
+        name: MIN_ISR.into(),
+        value: Some("3".into()),
+        ..Default::default()
+    };
+    let topic = CreatableTopic {
+        name: "strict".into(),
+        num_partitions: 1,
+        replication_factor: -1,
+        configs: vec![own],
+        ..Default::default()
+    };
+    assert!(create_topic(&mut cluster, active, topic).replication_factor < 3);
+
     kill_until_fenced(&mut cluster, active, broker(2));
     assert_eq!(create(&mut cluster, active, "two-down", -1).replication_factor, 1);
 }
