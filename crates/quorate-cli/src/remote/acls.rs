@@ -159,6 +159,10 @@ impl Entry {
             bail!("principals are not patterns; name one user, or write User:* for all");
         }
 
+        if !is_subject && principal.name.contains([',', ';', '"']) {
+            bail!("name one principal without quotes, and repeat the command for each other");
+        }
+
         // Tools print the subject of a certificate with spaces, which its principal lacks.
         if is_subject && principal.name.replace(r"\,", "").contains(", ") {
             bail!("no certificate has that principal; write {}", self.principal.replace(", ", ","));

@@ -374,6 +374,9 @@ mod tests {
         for pattern in [
             r#""orders|payments""#,
             "'orders'",
+            "[orders]",
+            "[orders payments]",
+            "[orders|payments]",
             r#"["orders"]"#,
             "\u{201c}orders\u{201d}",
             "orders;payments",

@@ -53,7 +53,7 @@ pub(super) fn check_hidden_keys(settings: &Settings) -> Result<(), SettingsError
 
         let distance = |known: &String| strsim::levenshtein(&letters(key), &letters(known));
         let nearest = protections.iter().min_by_key(|known| distance(known));
-        if let Some(known) = nearest.filter(|known| distance(known) <= MAX_WRONG_LETTERS) {
+        if let Some(known) = nearest.filter(|known| distance(known) <= max_wrong_letters(key)) {
             let meant = match settings.is_from_environment() {
                 true => environment::variable_of_key(known),
                 false => known.clone(),
@@ -64,6 +64,17 @@ pub(super) fn check_hidden_keys(settings: &Settings) -> Result<(), SettingsError
         }
     }
     Ok(())
+}
+
+/// A well-formed key may be for a listener of other nodes that share the file. Short and numbered
+/// names, such as `mtls` and `tls`, are often one letter apart.
+fn max_wrong_letters(key: &str) -> usize {
+    let listener = LISTENER_PROTECTIONS
+        .iter()
+        .find_map(|protection| key.strip_prefix("listener.name.")?.strip_suffix(protection));
+    listener.map_or(MAX_WRONG_LETTERS, |name| {
+        usize::from(name.len() > 8 && !name.contains(|letter: char| letter.is_ascii_digit()))
+    })
 }
 
 /// A key without its case, its separators, and any quotes or invisible characters.

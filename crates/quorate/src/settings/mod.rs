@@ -348,10 +348,6 @@ impl Settings {
     /// Replaces references to config providers.
     fn resolve_references(&mut self) -> Result<(), SettingsError> {
         let providers = ConfigProviders::new(self)?;
-        if providers.is_empty() {
-            return Ok(());
-        }
-
         let resolve = |(name, entry): (&String, &SettingEntry)| {
             let resolved = providers
                 .replace_references(&entry.value)
@@ -364,6 +360,18 @@ impl Settings {
         for (name, resolved) in resolved {
             let place = self.setting_location(&name);
             let missing = resolved.unresolved_references.into_iter();
+
+            // The message has no reference, which may be a part of a real secret after all.
+            let admits_clients =
+                name.ends_with("sasl.jaas.config") || name == "delegation.token.secret.key";
+            if admits_clients && missing.clone().any(|reference| reference.contains(':')) {
+                return Err(SettingsError::new(format!(
+                    "{place}: {name}: a reference ${{PROVIDER:KEY}} has no value, and would become \
+                     the secret; correct the reference or config.providers"
+                )));
+            }
+
+            let missing = missing.filter(|_| !providers.is_empty());
             self.warnings.extend(
                 missing.map(|reference| format!("{place}: {name}: {reference} has no value")),
             );
@@ -521,8 +529,24 @@ mod tests {
         }
 
         // Brokers with other listeners may share the file.
-        for key in [client_auth, "listener.name.clients.ssl.client.auth"] {
-            read(&format!("{listeners}\n{key}=required"), &[]).unwrap();
+        for name in ["controller", "clients", "external", "mtls", "internal2"] {
+            let key = format!("listener.name.{name}.ssl.client.auth");
+            read(&format!("{listeners},INTERNAL:SSL,TLS:SSL\n{key}=required"), &[]).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_reference_without_a_value_does_not_become_a_secret() {
+        let provider = "config.providers=env\nconfig.providers.env.class=\
+                        org.apache.kafka.common.config.provider.EnvVarConfigProvider\n";
+        for providers in [provider, ""] {
+            for line in [
+                "delegation.token.secret.key=${env:NOBODY}",
+                r#"listener.name.a.plain.sasl.jaas.config=M required user_a="${env:NOBODY}";"#,
+            ] {
+                let error = read(&format!("{providers}{line}"), &[]).expect_err(line).to_string();
+                assert!(error.contains("would become the secret"), "{error}");
+            }
         }
     }
 

@@ -28,6 +28,11 @@ pub(super) fn read_protected_topics(
         return Err(invalid("it is a regular expression, not a list; separate names with |"));
     }
 
+    // A list in brackets, as a template prints it, is a class that matches a single character.
+    if pattern.trim().strip_circumfix('[', ']').is_some_and(|inner| !inner.contains(']')) {
+        return Err(invalid("remove the brackets, which match only names of one character"));
+    }
+
     // As a regular expression, the glob `payments*` does not match `payments.eu`.
     if let Some(star) = find_glob_star(pattern) {
         let (before, after) = pattern.split_at(star);
