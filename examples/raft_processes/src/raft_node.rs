@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io, iter};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use quorate_raft::{
     Config, Destination, OutboundId, RaftInput, RaftOutput, RaftStorageError, RequestId, RpcError,
@@ -98,6 +98,9 @@ pub struct RunArgs {
     /// The addresses of the voters, at which this node looks for the leader.
     #[arg(long, value_delimiter = ',', required = true)]
     pub bootstrap: Vec<String>,
+    /// Lets anybody who reaches this node control the cluster, also beyond loopback.
+    #[arg(long)]
+    pub open_access: bool,
 }
 
 /// Formats the storage of a node, and returns the id of its cluster.
@@ -188,6 +191,13 @@ struct EndedCall {
 impl RaftNode {
     /// Starts or restarts a node. Only a controller becomes a voter.
     pub async fn start(args: &RunArgs, is_controller: bool) -> Result<RaftNode> {
+        ensure!(
+            args.open_access || args.node.address.ip().to_canonical().is_loopback(),
+            "this transport has no authentication, so anybody who reaches {} could control the \
+             cluster; if only trusted machines reach the port, pass --open-access",
+            args.node.address
+        );
+
         let mut config = raft_config(&args.node);
         config.bootstrap_server_count = args.bootstrap.len();
         config.is_controller = is_controller;

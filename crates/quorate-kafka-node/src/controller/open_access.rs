@@ -134,9 +134,8 @@ impl AccessGuard {
             Request::BrokerRegistration(registration) => {
                 // A registration does not say whether an SSL listener requires a certificate.
                 let open = new_listeners(image, registration).find(|listener| {
-                    let may_authenticate =
-                        listener.security_protocol != SecurityProtocol::PLAINTEXT.0;
-                    is_remote(&listener.host) && self.admits(may_authenticate)
+                    let has_sasl = SecurityProtocol(listener.security_protocol).has_sasl();
+                    is_remote(&listener.host) && self.admits(has_sasl)
                 });
                 let Some(listener) = open else { return Ok(()) };
                 let (id, host) = (registration.broker_id, &listener.host);

@@ -20,7 +20,7 @@ use quorate::protocol::messages::{
 use quorate::protocol::records::{ConfigRecord, VersionedRecord};
 use quorate::settings::voter_at;
 use quorate::storage::{FormatSpec, format};
-use quorate::types::{DirectoryId, Endpoint, ErrorCode, NodeId, Uuid, WallTime};
+use quorate::types::{DirectoryId, Endpoint, ErrorCode, NodeId, SecurityProtocol, Uuid, WallTime};
 use quorate::{BrokerSpec, ControllerSpec, RunningBroker, RunningController};
 use quorate_test_support::{PortRange, TIMEOUT, bind_wildcard_on_loopback};
 use tokio::time::timeout;
@@ -165,8 +165,18 @@ impl Site {
 
     /// Registers broker 4 as a stock broker does that advertises `host`.
     async fn register(&self, controller: &RunningController, host: &str) -> ErrorCode {
+        self.register_with(controller, host, SecurityProtocol::PLAINTEXT).await
+    }
+
+    async fn register_with(
+        &self,
+        controller: &RunningController,
+        host: &str,
+        protocol: SecurityProtocol,
+    ) -> ErrorCode {
         let listener = broker_registration::Listener {
-            name: "PLAINTEXT".into(),
+            name: "CLIENTS".into(),
+            security_protocol: protocol.0,
             host: host.into(),
             port: 9092,
             ..Default::default()
@@ -368,7 +378,10 @@ async fn an_authorizer_that_admits_anonymous_clients_needs_the_consent_in_a_new_
             &site.refusal_of_deletion("ANONYMOUS", "192.0.2.7").await.unwrap()
         ));
         assert_eq!(site.refusal_of_deletion("admin", "192.0.2.7").await, None);
-        assert_eq!(site.register(&controller, "192.0.2.4").await, ErrorCode::PolicyViolation);
+        for protocol in [SecurityProtocol::PLAINTEXT, SecurityProtocol::SSL] {
+            let error = site.register_with(&controller, "192.0.2.4", protocol).await;
+            assert_eq!(error, ErrorCode::PolicyViolation);
+        }
         controller.shutdown().await.unwrap();
 
         assert!(names_both_ways(&site.open(spec()).start().await.err().unwrap().to_string()));

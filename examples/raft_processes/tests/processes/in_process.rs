@@ -17,6 +17,7 @@ async fn start(processes: &Processes, id: i32, is_controller: bool) -> Result<Ra
         node: NodeArgs { id, directory: processes.directory(id), address },
         cluster_id: processes.cluster_id.clone(),
         bootstrap: vec![processes.address(1)],
+        open_access: false,
     };
     RaftNode::start(&args, is_controller).await
 }
@@ -49,4 +50,15 @@ async fn the_largest_batch_replicates() -> Result<()> {
 
     assert!(observer.stored.read_committed(batch.base)? == Some(CommittedData::Batch(batch)));
     Ok(())
+}
+
+#[tokio::test]
+async fn a_node_listens_beyond_loopback_only_with_open_access() {
+    for (open_access, cause) in [(false, "--open-access"), (true, "cannot start from")] {
+        let address = "0.0.0.0:0".parse().unwrap();
+        let node = NodeArgs { id: 1, directory: "not-formatted".into(), address };
+        let args = RunArgs { node, cluster_id: "id".into(), bootstrap: Vec::new(), open_access };
+        let error = RaftNode::start(&args, true).await.err().unwrap();
+        assert!(error.to_string().contains(cause), "{error}");
+    }
 }

@@ -72,6 +72,7 @@ fn run_args(processes: &Processes, id: i32) -> Result<RunArgs> {
         node: NodeArgs { id, directory: processes.directory(id), address },
         cluster_id: processes.cluster_id.clone(),
         bootstrap: vec![processes.address(1)],
+        open_access: false,
     })
 }
 
