@@ -129,7 +129,12 @@ impl Format {
             && !self.no_initial_controllers
             && unformatted.contains(&&*node.metadata_log_dir)
         {
-            settings.check_controller_mechanism(listener)?;
+            settings.check_controller_mechanism(listener).map_err(|error| {
+                anyhow::anyhow!(
+                    "{error}; to replace a disk in a quorum that already uses SCRAM, add \
+                     --no-initial-controllers"
+                )
+            })?;
         }
 
         // This comes last, because it may ask for passwords.

@@ -292,6 +292,7 @@ fn scram_between_controllers_is_refused_unless_the_quorum_exists() {
         let (code, text) = run_format(directory.path(), options);
         assert_eq!(code, Some(i32::from(is_refused)), "{options:?}: {text}");
         assert_eq!(text.contains("use PLAIN or certificates"), is_refused, "{text}");
+        assert!(!is_refused || text.contains("--no-initial-controllers"), "{text}");
         assert_eq!(directory.path().join("one").exists(), !is_refused);
     }
 }

@@ -88,8 +88,8 @@ impl<P: RaftPayload + Clone + PartialEq> RaftStorageSuite<P> {
         RaftStorageSuite { new_payload, ..self }
     }
 
-    /// Checks an undamaged storage. `open` opens the storage with the given name, and creates it if the
-    /// name is new. Only one storage is open at a time.
+    /// Checks an undamaged storage. `open` opens the storage with the given name, and creates it
+    /// if the name is new. Only one storage is open at a time.
     ///
     /// # Errors
     /// The first violation.

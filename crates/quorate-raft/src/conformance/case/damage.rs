@@ -78,8 +78,8 @@ impl<'a, S: RaftStorage<Payload: Clone + PartialEq>> Case<'a, S> {
         self.sync()
     }
 
-    /// `StoredRaft` notices altered bytes in the election state and the snapshot by their checksums.
-    /// It cannot notice an intact but outdated state.
+    /// `StoredRaft` notices altered bytes in the election state and the snapshot by their
+    /// checksums. It cannot notice an intact but outdated state.
     fn open_and_compare(&mut self, earlier_election: Option<Vec<u8>>) -> Checked {
         self.open_storage()?;
 
