@@ -3,7 +3,6 @@
 use quorate::controller::manager::{Manager, TopicSpec, Tx};
 use quorate::controller::{ApiError, Plugins};
 use quorate::metadata::Table;
-use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
 use quorate::placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, StripedPlacer, TopicDescriber,
     UsableBroker,
@@ -121,9 +120,4 @@ impl ReplicaPlacer for SsdOnly {
 
 pub fn plugins() -> Plugins {
     Plugins::default().with_manager(Buckets).with_placer(SsdOnly)
-}
-
-/// The super users, which the controllers and the data nodes share.
-pub fn authorizer_config() -> AuthorizerConfig {
-    AuthorizerConfig::new(["CN=controller", "CN=admin"].map(Principal::user))
 }

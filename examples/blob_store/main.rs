@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
+use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
 use quorate::routing::Routes;
 use quorate::store::StoreConfig;
 use quorate::tls::ClientTls;
@@ -25,7 +26,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
 use self::client::Client;
-use self::control::{BUCKETS, BucketRequest, Buckets, authorizer_config, plugins};
+use self::control::{BUCKETS, BucketRequest, Buckets, plugins};
 
 const AUTHORITY_FILE: &str = "tls/ca.pem";
 
@@ -140,6 +141,11 @@ fn run(task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCod
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     tokio::runtime::Runtime::new()?.block_on(task)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// The super users, which the controllers and the data nodes share.
+fn authorizer_config() -> AuthorizerConfig {
+    AuthorizerConfig::new(["CN=controller", "CN=admin"].map(Principal::user))
 }
 
 async fn run_controller(

@@ -12,7 +12,7 @@ use quorate::{BrokerHandle, BrokerSpec, RunningBroker};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use super::control::authorizer_config;
+use super::authorizer_config;
 use super::protocol::{MAX_BLOB_BYTES, Request, Response, Socket, receive, send};
 
 /// A client that has vanished must not keep its connection open for ever.
