@@ -31,6 +31,7 @@ use super::describe_configs::check_config_permission;
 use super::loggers::alter_log_levels;
 use super::validate_configs::{
     CONFIG_BYTES_PER_BUDGET_UNIT, ResourceExistence, check_config_changes, check_config_values,
+    check_key_count,
 };
 use crate::quorum_controller::Proposal;
 use crate::quorum_controller::error_responses::config_resource_response;
@@ -219,6 +220,7 @@ fn alter_each_resource<R: NamedResource>(
         proposal.spend_budget(validation_budget(proposal.state(), resource, &target));
 
         let result = check_config_resource(&target, pass.duplicates.contains(&at)).and_then(|()| {
+            check_key_count(target.kind, resource.entries().count())?;
             let values = validate(proposal.state(), resource, pass.is_dry_run)?;
             check_protected_values(proposal.state(), &target, &values)?;
             Ok(values)

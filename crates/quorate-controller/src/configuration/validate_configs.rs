@@ -24,8 +24,20 @@ use crate::{ApiError, QuorumController, RequestContext};
 /// Each record of a group's configuration repeats the name of the group.
 const MAX_GROUP_NAME_BYTES: usize = 1024;
 
+/// The most keys that a request may name for one topic or group.
+const MAX_NAMED_KEYS: usize = 1_000;
+
 /// Parsing or copying this many bytes of configurations takes about as long as a record.
 pub(crate) const CONFIG_BYTES_PER_BUDGET_UNIT: usize = 256;
+
+/// Refuses too many keys before they are sorted and copied, which would take most of a round.
+pub(crate) fn check_key_count(kind: ConfigKind, count: usize) -> Result<(), ApiError> {
+    if count > MAX_NAMED_KEYS && [ConfigKind::TOPIC, ConfigKind::GROUP].contains(&kind) {
+        let message = format!("The request names {count} keys, and the limit is {MAX_NAMED_KEYS}.");
+        return Err(ApiError::new(ErrorCode::InvalidConfig, message));
+    }
+    Ok(())
+}
 
 /// Whether the resource must exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -99,6 +99,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             Ok((placed, _)) => placed?,
             Err(reason) if reason.lacks_capacity => return Ok(unowned()),
             Err(reason) => {
+                // The search for the reason has looked at every worker again.
+                spend_budget_for_workers(proposal);
                 let message =
                     format!("The shards of topic '{topic}' would have no owner: {reason}.");
                 return Err(ApiError::new(ErrorCode::InvalidReplicationFactor, message));

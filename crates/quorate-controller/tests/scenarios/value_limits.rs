@@ -362,3 +362,19 @@ fn listed_replicas_are_limited_by_the_length_of_the_rules() {
     assert_eq!(create(8_001), ErrorCode::PolicyViolation);
     assert_eq!(create(8_000), NoError);
 }
+
+#[test]
+fn a_request_names_at_most_1000_keys_of_a_topic() {
+    let (mut cluster, names) = cluster_with_throttles(1);
+    let keys = Vec::from_iter((0..1_001).map(|number| number.to_string()));
+    let configs = Vec::from_iter(keys.iter().map(|key| (key.as_str(), "")));
+
+    let mut topic = placed_topic("new", 1, 1);
+    topic.configs = Vec::from_iter(keys.iter().map(|key| topic_config(key, Some(""))));
+    let created = cluster.create_topic(topic).error_message;
+    let mut altered: AlterConfigsResponse =
+        cluster.send_request(replace_configs_request(&names[0], &configs));
+    for message in [created, altered.responses.remove(0).error_message] {
+        assert!(message.unwrap().contains("the limit is 1000"));
+    }
+}

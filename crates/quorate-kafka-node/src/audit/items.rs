@@ -308,7 +308,7 @@ fn created_topics(
         .filter_map(|topic| Some((topic.name.as_str(), topic.topic_id.non_zero()?)))
         .collect();
 
-    let changes = request.topics.iter().map(|requested| {
+    let settings = |requested: &create_topics::CreatableTopic| {
         let mut parts = Vec::new();
         parts.extend(created.get(requested.name.as_str()).map(|id| format!("id {id}")));
         if !requested.assignments.is_empty() {
@@ -320,9 +320,14 @@ fn created_topics(
         if requested.replication_factor >= 0 {
             parts.push(format!("replication factor {}", requested.replication_factor));
         }
+        parts
+    };
+
+    // Most topics of a huge request are not listed, so their parts are never formatted.
+    let changes = request.topics.iter().map(|requested| {
         let keys =
             requested.configs.iter().map(|config| format!("set {}", quote_name(&config.name)));
-        (topic(&requested.name), parts.into_iter().chain(keys))
+        (topic(&requested.name), [requested].into_iter().flat_map(&settings).chain(keys))
     });
     with_details(
         filter,

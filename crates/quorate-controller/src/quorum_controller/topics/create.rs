@@ -18,7 +18,7 @@ use quorate_config::ConfigKey;
 use quorate_engine::EarlyReturn;
 use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
-use quorate_metadata::{AclOperation, ConfigResource, MetadataImage};
+use quorate_metadata::{AclOperation, ConfigKind, ConfigResource, MetadataImage};
 use quorate_protocol::messages::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest,
     CreateTopicsResponse,
@@ -27,7 +27,9 @@ use quorate_types::{ErrorCode, METADATA_TOPIC};
 
 use super::{UniqueAndDuplicates, placement_budget};
 use crate::client_quotas::ControllerMutationQuota;
-use crate::configuration::{CONFIG_BYTES_PER_BUDGET_UNIT, ConfigSource, check_configs};
+use crate::configuration::{
+    CONFIG_BYTES_PER_BUDGET_UNIT, ConfigSource, check_configs, check_key_count,
+};
 use crate::error::policy_error;
 use crate::features::check_tables_enabled;
 use crate::quorum_controller::Proposal;
@@ -233,6 +235,7 @@ pub(crate) fn plan_topic(
     cache: &mut PlacementCache,
     topic: &CreatableTopic,
 ) -> Result<TopicPlan, ApiError> {
+    check_key_count(ConfigKind::TOPIC, topic.configs.len())?;
     let config = new_topic_configs(topic)?;
     if config.contains_key(SINGLE_OWNER_CONFIG) {
         check_shards_enabled(controller, proposal)?;
