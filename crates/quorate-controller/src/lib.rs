@@ -200,6 +200,10 @@ pub mod __private {
     pub use crate::replication::log_reads::{
         BrokerLogError, LogRead, LogReadResult, LogReader, WantedLog,
     };
+    pub use crate::replication::unclean_recovery::{
+        ElectionReason, Evidence, KnownLog, LogSource, Proof, RecoveryMode, ReplicaEvidence,
+        ReplicaStatus, WaitReason, Winner, decide,
+    };
     pub use crate::shards::candidates::{NoOwner, OwnerCandidates};
     pub use crate::shards::health::worker::WorkerRank;
     pub use crate::shards::successors::{SuccessorSearch, describe_topic};

@@ -30,10 +30,8 @@ use quorate_metadata::{
 use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{DirectoryId, NodeId, Uuid};
 
-use super::election::{
-    Election, ElectionResult, LeaderCandidates, choose_unclean_leader, elect_leader,
-};
-use super::unclean_recovery::UncleanRecovery;
+use super::election::{Election, LeaderCandidates, elect_leader};
+use super::unclean_recovery::{Winner, collect_evidence, decide};
 use crate::partitions::active_brokers::{ActiveBrokers, default_directory};
 
 /// The leader field of a record that does not change the leader.
@@ -74,6 +72,7 @@ pub(super) struct PartitionChangeBuilder<'a> {
     target_adding: Cow<'a, NodeList>,
     target_recovery_state: LeaderRecovery,
     unclean_shutdown_replica: Option<NodeId>,
+    unclean_winner: Option<Winner>,
 }
 
 impl<'a> PartitionChangeBuilder<'a> {
@@ -90,7 +89,18 @@ impl<'a> PartitionChangeBuilder<'a> {
             target_adding: Cow::Borrowed(&partition.adding),
             target_recovery_state: partition.leader_recovery,
             unclean_shutdown_replica: None,
+            unclean_winner: None,
         }
+    }
+
+    /// The partition's id.
+    pub fn id(&self) -> PartitionId {
+        self.id
+    }
+
+    /// The new leader, if [`build`](Self::build) has elected it from outside the ISR and the ELR.
+    pub fn unclean_winner(&self) -> Option<Winner> {
+        self.unclean_winner
     }
 
     /// The partition before the change.
@@ -238,57 +248,38 @@ impl<'a> PartitionChangeBuilder<'a> {
         active: ActiveBrokers<'_>,
         record: &mut PartitionChangeRecord,
     ) -> bool {
-        let last_known = match self.partition.last_known_elr.as_slice() {
-            [one] if rules.elr_enabled && self.target_replicas.contains(one) => Some(*one),
-            _ => None,
-        };
         let candidates = LeaderCandidates {
             current_leader: self.partition.leader,
             replicas: &self.target_replicas,
             isr: &self.target_isr,
             elr: &self.target_elr,
-            last_known_leader: last_known,
         };
-
         let partition = self.partition;
         let acceptable = |node| active.can_lead(partition, node);
-        let recovery = UncleanRecovery::new(active, self.id, partition, rules.recovery_timeout);
 
-        let mut elected =
+        let clean =
             elect_leader(rules.election, candidates, acceptable, |node| active.is_marked(node));
-        if elected.unclean || elected.leader.is_none() {
-            let leader = choose_unclean_leader(rules.election, candidates, recovery);
-            elected = ElectionResult { leader, unclean: leader.is_some() };
-        }
-        if elected.leader == self.partition.leader {
+        let winner = if clean.is_none() { self.recover(rules, active) } else { None };
+        let elected = clean.or(winner.map(|winner| winner.id));
+        if elected == self.partition.leader {
             return false;
         }
 
-        record.leader = NodeId::to_wire(elected.leader);
-        let Some(leader) = elected.leader else {
+        record.leader = NodeId::to_wire(elected);
+        let Some(leader) = elected else {
             return false;
         };
-        debug_assert!(recovery.is_available(leader), "the unavailable replica {leader} is elected");
-        debug_assert!(
-            !elected.unclean
-                || matches!(
-                    rules.election,
-                    Election::Unclean | Election::Requested | Election::Named(_)
-                )
-                || last_known == Some(leader)
-                || recovery.contains_complete_replicas(leader),
-            "replica {leader} is elected uncleanly without permission"
-        );
+        self.unclean_winner = winner;
 
         // The logs of the other replicas may differ from the log of a leader from outside the ISR,
         // so they must catch up with that leader first.
-        if elected.unclean {
+        if let Some(winner) = winner {
             self.target_isr = NodeList::from([leader]);
             self.target_elr.clear();
 
             // This state raises the alarms, so it is omitted if nothing can have been lost.
             if self.partition.leader_recovery != LeaderRecovery::Recovering
-                && !recovery.is_lossless(leader)
+                && winner.proof.may_lose_records()
             {
                 record.leader_recovery_state = LeaderRecovery::Recovering.to_wire();
             }
@@ -305,7 +296,25 @@ impl<'a> PartitionChangeBuilder<'a> {
             self.target_isr.retain(|node| acceptable(*node));
         }
         debug_assert!(self.target_isr.contains(&leader), "the leader {leader} is outside the ISR");
-        elected.unclean
+        winner.is_some()
+    }
+
+    /// Step 3, if no replica is known to have all committed records.
+    fn recover(&self, rules: &PartitionChangeRules, active: ActiveBrokers<'_>) -> Option<Winner> {
+        // Fencing the last brokers takes this path for each of their partitions.
+        if self.partition.replicas.iter().all(|node| active.get(*node).is_none()) {
+            return None;
+        }
+
+        let mut evidence =
+            collect_evidence(active, self.id, self.partition, rules.recovery_timeout);
+        evidence.is_last_leader_next = rules.elr_enabled
+            && self.partition.last_known_elr.len() == 1
+            && self.target_isr.is_empty()
+            && self.target_elr.is_empty();
+
+        let winner = decide(&evidence, rules.election.recovery_mode()).ok();
+        winner.filter(|winner| self.target_replicas.contains(&winner.id))
     }
 
     /// Step 4.

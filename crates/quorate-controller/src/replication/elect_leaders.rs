@@ -232,16 +232,15 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             .ok_or(ErrorCode::UnknownTopicOrPartition)?
             .with_election(mode);
         let active = ActiveBrokers::from_proposal(proposal);
-        let record = PartitionChangeBuilder::new(id, &partition).build(active, &rules);
-        if let Some(record) = record {
-            self.log_if_unclean(proposal, &partition, &record);
+        let mut change = PartitionChangeBuilder::new(id, &partition);
+        if let Some(record) = change.build(active, &rules) {
+            self.log_if_unclean(proposal, &change);
             push_partition_change(proposal, Some(record))?;
             return Ok(());
         }
 
         if mode == Election::Requested
-            && let Some(message) =
-                explain_forced_wait(self.unclean_recovery(proposal, id, &partition))
+            && let Some(message) = explain_forced_wait(&self.evidence(proposal, id, &partition))
         {
             return Err(ApiError::new(ErrorCode::EligibleLeadersNotAvailable, message).into());
         }

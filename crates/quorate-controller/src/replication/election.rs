@@ -6,23 +6,19 @@
 //!
 //! | Mode | Tries in order |
 //! |---|---|
-//! | [`Election::Online`] | the current leader, the first valid replica, the last known leader |
-//! | [`Election::Unclean`], [`Election::Requested`] | the same, then the first acceptable replica |
-//! | [`Election::Preferred`] | the first replica, the current leader, the first valid one of the others, the last known leader |
-//! | [`Election::Named`] | the named replica, even if it is presumed empty |
+//! | [`Election::Online`], [`Election::Unclean`], [`Election::Requested`] | the current leader, the first valid replica |
+//! | [`Election::Preferred`] | the first replica, the current leader, the first valid one of the others |
+//! | [`Election::Named`] | the named replica |
 //!
-//! The last known leader is a candidate only if ISR and ELR are both empty. It may lack
-//! acknowledged records, so its election counts as unclean.
+//! These are Kafka's rules. If no replica is valid, the [unclean recovery](super::unclean_recovery)
+//! decides.
 //!
-//! These are Kafka's rules. [`choose_unclean_leader`] replaces their unclean choices where the
-//! controller knows more about the logs.
-//!
-//! A replica on a marked broker never counts as preferred. Among the valid or acceptable replicas,
-//! it is chosen only if all of them are marked.
+//! A replica on a marked broker never counts as preferred. Among the valid replicas, it is chosen
+//! only if all of them are marked.
 
 use quorate_types::NodeId;
 
-use super::unclean_recovery::{RecoveryDecision, UncleanRecovery};
+use super::unclean_recovery::RecoveryMode;
 
 /// How a leader is elected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,6 +36,18 @@ pub(super) enum Election {
     Named(NodeId),
 }
 
+impl Election {
+    /// The kind of unclean recovery, if no replica is valid.
+    pub(super) fn recovery_mode(self) -> RecoveryMode<'static> {
+        match self {
+            Election::Online | Election::Preferred => RecoveryMode::Automatic,
+            Election::Unclean => RecoveryMode::Forced,
+            Election::Requested => RecoveryMode::Requested,
+            Election::Named(node) => RecoveryMode::Named(node),
+        }
+    }
+}
+
 /// The state that an election depends on, including the pending changes of the partition.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LeaderCandidates<'a> {
@@ -51,31 +59,19 @@ pub(super) struct LeaderCandidates<'a> {
     pub isr: &'a [NodeId],
     /// The eligible leader replicas; empty if ELR is off.
     pub elr: &'a [NodeId],
-    /// The last leader of a partition that lost all valid replicas; `None` if ELR is off.
-    pub last_known_leader: Option<NodeId>,
 }
 
-/// The result of an election.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct ElectionResult {
-    /// The leader, if there is a candidate.
-    pub leader: Option<NodeId>,
-    /// Whether the leader may lack acknowledged records.
-    pub unclean: bool,
-}
-
-/// Elects a leader among `candidates`. `acceptable` says which replicas could lead.
+/// Elects a valid replica among `candidates`. `acceptable` says which replicas could lead.
 pub(super) fn elect_leader(
     mode: Election,
     candidates: LeaderCandidates<'_>,
     acceptable: impl Fn(NodeId) -> bool,
     is_marked: impl Fn(NodeId) -> bool,
-) -> ElectionResult {
+) -> Option<NodeId> {
     let valid = |node: NodeId| candidates.has_all_acknowledged_records(node) && acceptable(node);
 
     if let Election::Named(node) = mode {
-        let leader = Some(node).filter(|node| valid(*node));
-        return ElectionResult { leader, unclean: false };
+        return Some(node).filter(|node| valid(*node));
     }
 
     // A valid leader is kept, because every change of the leader interrupts its clients.
@@ -86,81 +82,7 @@ pub(super) fn elect_leader(
         }
         Election::Online | Election::Unclean | Election::Requested | Election::Named(_) => None,
     };
-    let clean =
-        preferred.or(current).or_else(|| first_unmarked(candidates.replicas, valid, &is_marked));
-    if clean.is_some() {
-        return ElectionResult { leader: clean, unclean: false };
-    }
-
-    // No replica is known to have all records. The last leader is the most likely to have them.
-    let last_known = candidates
-        .last_known_leader
-        .filter(|node| candidates.isr.is_empty() && candidates.elr.is_empty() && acceptable(*node));
-    let any = || match mode {
-        Election::Unclean | Election::Requested => {
-            first_unmarked(candidates.replicas, &acceptable, &is_marked)
-        }
-        Election::Online | Election::Preferred | Election::Named(_) => None,
-    };
-    let leader = last_known.or_else(any);
-    ElectionResult { leader, unclean: leader.is_some() }
-}
-
-/// Chooses among the `candidates`, of which none is valid.
-pub(super) fn choose_unclean_leader(
-    mode: Election,
-    candidates: LeaderCandidates<'_>,
-    recovery: UncleanRecovery<'_>,
-) -> Option<NodeId> {
-    let is_replica = |node: &NodeId| candidates.replicas.contains(node);
-    if let Election::Named(node) = mode {
-        return Some(node).filter(|node| is_replica(node) && recovery.is_available(*node));
-    }
-
-    let is_forced = matches!(mode, Election::Unclean | Election::Requested);
-    let choose = |decision, may_win: &dyn Fn(NodeId) -> bool| match decision {
-        RecoveryDecision::Elect(winner) => Some(winner),
-        RecoveryDecision::CannotCompare => {
-            // Kafka's rules never accept a replica that is presumed empty.
-            let active = recovery.active;
-            let acceptable = |node| active.can_lead(recovery.partition, node) && may_win(node);
-            let kafka = elect_leader(mode, candidates, acceptable, |node| active.is_marked(node));
-            kafka.leader.or_else(|| choose_presumed_empty(is_forced, recovery, may_win))
-        }
-        RecoveryDecision::WaitForCompleteReplica
-        | RecoveryDecision::WaitFor(_)
-        | RecoveryDecision::Diverged => None,
-    };
-
-    let mut leader = choose(recovery.decide(is_forced), &|node| !recovery.is_unfinished_copy(node));
-    if leader.is_none() && mode == Election::Requested {
-        leader = choose(recovery.compare_logs(is_forced), &|_| true);
-    }
-    leader.filter(is_replica)
-}
-
-fn choose_presumed_empty(
-    is_forced: bool,
-    recovery: UncleanRecovery<'_>,
-    may_win: impl Fn(NodeId) -> bool,
-) -> Option<NodeId> {
-    // The other replicas would truncate their logs to nothing.
-    if !is_forced && !recovery.replicas().all(|node| recovery.partition.is_presumed_empty(node)) {
-        return None;
-    }
-
-    // Brokers often start together, and a broker without logs to recover is unfenced first.
-    if recovery.replicas().any(|node| recovery.may_return_with_data(node)) {
-        return None;
-    }
-
-    // The operator may have copied the files to the new disks, so the last leader is still the best
-    // choice.
-    match recovery.last_leader() {
-        Some(leader) if recovery.is_available(leader) => Some(leader),
-        _ if !is_forced => None,
-        _ => recovery.replicas().find(|node| recovery.is_available(*node) && may_win(*node)),
-    }
+    preferred.or(current).or_else(|| first_unmarked(candidates.replicas, valid, &is_marked))
 }
 
 /// The first replica that can lead and has no mark, or else the first that can lead.
@@ -193,11 +115,11 @@ mod tests {
         digits.bytes().map(|digit| NodeId(i32::from(digit - b'0'))).collect()
     }
 
-    /// Leader, replicas, ISR, ELR, last known leader and available nodes.
-    type ElectionCase = [&'static str; 6];
+    /// Leader, replicas, ISR, ELR and available nodes.
+    type ElectionCase = [&'static str; 5];
 
     fn run_election(case: &ElectionCase, mode: Election) -> String {
-        let [leader, replicas, isr, elr, last, up] = case;
+        let [leader, replicas, isr, elr, up] = case;
         let up = parse_nodes(up);
         let elected = elect_leader(
             mode,
@@ -206,30 +128,26 @@ mod tests {
                 replicas: &parse_nodes(replicas),
                 isr: &parse_nodes(isr),
                 elr: &parse_nodes(elr),
-                last_known_leader: parse_nodes(last).first().copied(),
             },
             |node| up.contains(&node),
             |_| false,
         );
-        let leader = elected.leader.map_or("-".to_string(), |node| node.to_string());
-        if elected.unclean { format!("{leader}!") } else { leader }
+        elected.map_or("-".to_string(), |node| node.to_string())
     }
 
     #[test]
     fn every_election_tries_its_candidates_in_order() {
-        // The expected leaders: online, unclean, preferred; "!" marks an unclean choice.
+        // The expected leaders: online, unclean, preferred.
         let table = [
-            (["2", "123", "123", "", "", "123"], ["2", "2", "1"]),
-            (["1", "123", "123", "", "", "23"], ["2", "2", "2"]),
-            (["3", "123", "23", "", "", "123"], ["3", "3", "3"]),
-            (["1", "123", "1", "", "", "23"], ["-", "2!", "-"]),
-            (["", "123", "", "23", "", "13"], ["3", "3", "3"]),
-            (["", "123", "", "23", "2", "1"], ["-", "1!", "-"]),
-            (["", "123", "", "", "3", "13"], ["3!", "3!", "3!"]),
-            (["", "123", "", "", "3", "1"], ["-", "1!", "-"]),
-            (["", "123", "", "", "", "123"], ["-", "1!", "-"]),
-            (["", "123", "3", "12", "", "12"], ["-", "1!", "-"]),
-            (["", "123", "123", "", "", ""], ["-", "-", "-"]),
+            (["2", "123", "123", "", "123"], ["2", "2", "1"]),
+            (["1", "123", "123", "", "23"], ["2", "2", "2"]),
+            (["3", "123", "23", "", "123"], ["3", "3", "3"]),
+            (["1", "123", "1", "", "23"], ["-", "-", "-"]),
+            (["", "123", "", "23", "13"], ["3", "3", "3"]),
+            (["", "123", "", "23", "1"], ["-", "-", "-"]),
+            (["", "123", "", "", "123"], ["-", "-", "-"]),
+            (["", "123", "3", "12", "12"], ["-", "-", "-"]),
+            (["", "123", "123", "", ""], ["-", "-", "-"]),
         ];
         for (case, expected) in &table {
             let modes = [Election::Online, Election::Unclean, Election::Preferred];

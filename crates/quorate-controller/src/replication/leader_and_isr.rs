@@ -11,7 +11,7 @@ use super::ReplicationControlManager;
 use super::change_builder::{PartitionChangeBuilder, PartitionChangeRules};
 use super::election::Election;
 use super::reported_logs::{is_current_report, reported_partition};
-use super::unclean_recovery::UncleanRecovery;
+use super::unclean_recovery::{Evidence, collect_evidence};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::partitions::active_brokers::{ActiveBrokers, BrokerCache};
 use crate::partitions::for_each_selected;
@@ -130,14 +130,15 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         Ok(next.is_none())
     }
 
-    pub(super) fn unclean_recovery<'a>(
+    /// What is known of the replicas of a partition that has no leader.
+    pub(super) fn evidence<'a>(
         &self,
         proposal: &'a Proposal<'_, C>,
         id: PartitionId,
-        partition: &'a Partition,
-    ) -> UncleanRecovery<'a> {
+        partition: &Partition,
+    ) -> Evidence<'a> {
         let active = ActiveBrokers::from_proposal(proposal);
-        UncleanRecovery::new(active, id, partition, self.controller.unclean_recovery_timeout())
+        collect_evidence(active, id, partition, self.controller.unclean_recovery_timeout())
     }
 
     /// Elects a leader by the rules of its topic, if the partition has none. A replica that has
@@ -266,7 +267,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         if let Some((_, rules)) = &cache.rules
             && let Some(record) = change.build(active, rules)
         {
-            self.log_if_unclean(proposal, change.partition(), &record);
+            self.log_if_unclean(proposal, change);
             proposal.push_metadata(rules.metadata_version.versioned(record))?;
         }
         Ok(())

@@ -76,12 +76,6 @@ impl LogEpochs {
     pub(super) fn extends(&self, other: &LogEpochs) -> bool {
         self.contains(other) != Some(false)
     }
-
-    /// The key by which an election orders this log: rule 1 of the unclean recovery. Among equal
-    /// logs, a replica on an unmarked broker wins.
-    pub fn rank(&self, of_last_leader: Option<&LogEpochs>, is_marked: bool) -> impl Ord + use<> {
-        (of_last_leader.is_none_or(|last| self.extends(last)), self.last_entry(), !is_marked)
-    }
 }
 
 impl fmt::Display for LogEpochs {

@@ -223,7 +223,7 @@ impl LogReads {
         let replication = controller.replication();
         self.search =
             for_each_selected(proposal, Selection::Leaderless, from, |proposal, id, partition| {
-                for node in replication.unclean_recovery(proposal, id, partition).unread_logs() {
+                for node in replication.evidence(proposal, id, partition).logs_to_read() {
                     if let Some(broker) = self.brokers.get_mut(&node)
                         && !broker.failed.contains(&id)
                     {
@@ -254,8 +254,8 @@ impl BrokerReads {
 
         let is_still_wanted = |id: &PartitionId| {
             image.topics().partition(*id).is_some_and(|partition| {
-                let recovery = controller.replication().unclean_recovery(proposal, *id, &partition);
-                recovery.unread_logs().contains(&broker.id)
+                let evidence = controller.replication().evidence(proposal, *id, &partition);
+                partition.leader.is_none() && evidence.logs_to_read().contains(&broker.id)
             })
         };
         let batch = std::iter::from_fn(|| self.wanted.pop_first()).take(LOGS_PER_READ);

@@ -68,7 +68,7 @@ pub(crate) mod reported_logs;
 #[cfg(test)]
 mod tests;
 mod topics;
-mod unclean_recovery;
+pub(crate) mod unclean_recovery;
 
 pub(crate) use assignment_senders::AssignmentSenders;
 pub(crate) use change_builder::awaited_replicas;

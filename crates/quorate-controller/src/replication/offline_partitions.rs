@@ -20,7 +20,7 @@ use super::change_builder::PartitionChangeBuilder;
 use super::election::Election;
 use super::log_epochs::LogEpochs;
 use super::multi_step_requests::handle_each_in_steps;
-use super::unclean_recovery::UncleanRecovery;
+use super::unclean_recovery::{Evidence, LogSource, RecoveryMode, ReplicaEvidence, decide};
 use crate::context::{ControllerContext, ManagerProposal, check_broker_epoch};
 use crate::error::{ApiError, ItemError, error_code_and_message};
 use crate::partitions::active_brokers::ActiveBrokers;
@@ -55,9 +55,15 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 && request.topic.as_deref().is_none_or(|name| *name == **topic.name())
                 && [-1, id.index].contains(&request.index)
             {
-                let recovery = self.unclean_recovery(proposal, *id, partition);
-                response.partitions.push(describe_partition(topic, recovery));
-                brokers.extend(recovery.replicas());
+                let evidence = self.evidence(proposal, *id, partition);
+                response.partitions.push(OfflinePartition {
+                    topic: topic.name().to_string(),
+                    topic_id: id.topic.0,
+                    index: id.index,
+                    leader_epoch: partition.leader_epoch.0,
+                    ..describe_evidence(image, &evidence)
+                });
+                brokers.extend(partition.replicas.iter().copied());
             }
         }
 
@@ -127,13 +133,14 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         let rules = rules.with_election(Election::Named(winner));
         let active = ActiveBrokers::from_proposal(proposal);
-        let record = PartitionChangeBuilder::new(id, &partition).build(active, &rules);
+        let mut change = PartitionChangeBuilder::new(id, &partition);
+        let record = change.build(active, &rules);
         let Some(record) = record.filter(|record| record.leader == winner.0) else {
             let message = format!("broker {winner} is not active, or has no online replica");
             return Err(ApiError::new(ErrorCode::EligibleLeadersNotAvailable, message).into());
         };
 
-        self.log_if_unclean(proposal, &partition, &record);
+        self.log_if_unclean(proposal, &change);
         push_partition_change(proposal, Some(record))?;
         Ok(())
     }
@@ -174,34 +181,28 @@ fn decode_cursor(cursor: i64, epoch: Epoch) -> SelectionPosition {
     if encode_cursor(position, epoch) == cursor { position } else { SelectionPosition::default() }
 }
 
-fn describe_partition(topic: Topic<'_>, recovery: UncleanRecovery<'_>) -> OfflinePartition {
-    let UncleanRecovery { active, id, partition, .. } = recovery;
-    let describe_replica = |node: NodeId| {
-        let log = recovery.reported_log(node);
-        OfflineReplica {
-            broker_id: node.0,
-            broker_epoch: active.image.broker(node).map_or(-1, |broker| broker.epoch.0),
-            can_lead: recovery.is_available(node),
-            is_starting: active.get(node).is_none() && recovery.may_return_with_data(node),
-            is_marked: active.is_marked(node),
-            is_presumed_empty: partition.is_presumed_empty(node),
-            is_report_due: log.is_none()
-                && recovery.is_available(node)
-                && recovery.can_report(node),
-            start: log.map_or(0, |log| log.start.0),
-            epochs: log.map(LogEpochs::epochs_to_wire),
-            is_being_added: partition.adding.contains(&node),
-            ..Default::default()
-        }
+fn describe_evidence(image: &MetadataImage, evidence: &Evidence<'_>) -> OfflinePartition {
+    let describe_replica = |replica: &ReplicaEvidence| OfflineReplica {
+        broker_id: replica.id.0,
+        broker_epoch: image.broker(replica.id).map_or(-1, |broker| broker.epoch.0),
+        can_lead: replica.is_available(),
+        is_starting: !replica.is_available() && replica.may_return_with_data(),
+        is_marked: replica.is_marked,
+        is_presumed_empty: replica.is_presumed_empty,
+        is_report_due: replica.is_available()
+            && replica.log.is_none()
+            && replica.source == LogSource::Report,
+        start: replica.log.map_or(0, |log| log.start.0),
+        epochs: replica.epochs().map(LogEpochs::epochs_to_wire),
+        is_being_added: replica.is_being_added,
+        ..Default::default()
     };
 
+    let wait = decide(evidence, RecoveryMode::Automatic).err();
     OfflinePartition {
-        topic: topic.name().to_string(),
-        topic_id: id.topic.0,
-        index: id.index,
-        leader_epoch: partition.leader_epoch.0,
-        last_leader_id: NodeId::to_wire(recovery.last_leader()),
-        replicas: recovery.replicas().map(describe_replica).collect(),
+        last_leader_id: NodeId::to_wire(evidence.last_leader().map(|leader| leader.id)),
+        replicas: evidence.replicas.iter().map(describe_replica).collect(),
+        reason: wait.map(|reason| reason.as_predicate()).unwrap_or_default(),
         ..Default::default()
     }
 }

@@ -178,9 +178,6 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         };
 
         let id = PartitionId::new(TopicId(record.topic_id), record.partition_id);
-        if let Some(before) = proposal.image().topics().partition(id) {
-            self.log_if_unclean(proposal, &before, &record);
-        }
         push_partition_change(proposal, Some(record))?;
         self.elect_if_leaderless(proposal, &mut PartitionChangeCache::default(), id)?;
         Ok(true)
@@ -217,8 +214,10 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         let rules = self.change_rules(proposal, id.topic).ok_or_else(unknown_topic)?;
         let Some(replicas) = &target.replicas else {
-            let active = ActiveBrokers::from_proposal(proposal);
-            return Ok(cancel_reassignment(id, &before, &rules)?.build(active, &rules));
+            let mut change = cancel_reassignment(id, &before, &rules)?;
+            let record = change.build(ActiveBrokers::from_proposal(proposal), &rules);
+            self.log_if_unclean(proposal, &change);
+            return Ok(record);
         };
 
         let replicas = node_ids_from_wire(replicas);
@@ -228,7 +227,9 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         // A move must not lose records, even if the topic allows unclean elections.
         let active = ActiveBrokers::from_proposal(proposal);
-        Ok(change.build(active, &rules.with_election(Election::Online)))
+        let record = change.build(active, &rules.with_election(Election::Online));
+        self.log_if_unclean(proposal, &change);
+        Ok(record)
     }
 }
 

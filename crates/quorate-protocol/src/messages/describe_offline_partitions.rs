@@ -60,6 +60,10 @@ pub struct OfflinePartition {
     pub last_leader_id: i32,
     /// The replicas, the preferred one first.
     pub replicas: Vec<OfflineReplica>,
+    /// Why the controller elects no leader, such as "waits for a complete log on broker 1". Empty
+    /// if it is about to elect one.
+    #[field(tag = 1)]
+    pub reason: String,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

@@ -1,7 +1,7 @@
 //! Chooses the winner of an offline partition, and decides whether it may be elected.
 //!
-//! 1. **The logs are ranked as the controller ranks them.** Among logs with the same last entry,
-//!    the log that starts first wins.
+//! 1. **The controller's own [function](decide) proposes the winner,** with the logs that the
+//!    command has read.
 //! 2. **A winner is accepted if its log [contains](Replica::contains) all other logs.** A log that
 //!    could not be read may contain anything.
 //! 3. **The log of a broker that is given up need not be contained.** That log is still ranked,
@@ -10,27 +10,22 @@
 //!    lose. Wrong credentials, a timeout or a slow start must not elect an empty log.
 //! 5. **No empty replica is offered while a running replica is unread.** The unread log may be the
 //!    only copy, and a tired operator takes the first option.
-//! 6. **No winner is proposed if a later log contradicts a last leader with a new disk.** That disk
-//!    may hold an outdated copy, and then the later log is right. Or it holds the rescued log, and
-//!    the later log is an abandoned branch (Raft, figure 8). Only the operator can know.
-//! 7. **Only the operator gives up a broker.** Even an unregistered broker may still have its disk,
+//! 6. **Only the operator gives up a broker.** Even an unregistered broker may still have its disk,
 //!    and the only copy of acknowledged records.
-//!
-//! The start of a log matters for rule 2 in two cases. A new disk to which an operator has copied
-//! only the newest segment does not contain a log that starts earlier. A stock broker that has
-//! copied a compacted topic lacks the epochs whose records were all overwritten, and contains every
-//! log that ends before its first epoch.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use clap::Args;
 use quorate::protocol::messages::describe_offline_partitions::{
     ActiveBroker, OfflinePartition, OfflineReplica,
 };
-use quorate::types::Offset;
-use quorate_controller::__private::LogEpochs;
+use quorate::types::{NodeId, Offset};
+use quorate_controller::__private::{
+    Evidence, KnownLog, LogEpochs, RecoveryMode, ReplicaEvidence, ReplicaStatus, WaitReason, decide,
+};
 
 use crate::remote::rebalance::join_ids;
 
@@ -64,6 +59,7 @@ pub struct Replica {
     pub state: OfflineReplica,
     /// Whether its broker is running, although the replica's directory may be offline.
     pub is_running: bool,
+    pub is_last_leader: bool,
     /// The log, or the reason why it is unknown.
     pub(super) log: Result<LogEpochs, String>,
 }
@@ -91,6 +87,7 @@ impl ComparedPartition {
         mut state: OfflinePartition,
         active: &BTreeMap<i32, ActiveBroker>,
     ) -> ComparedPartition {
+        let last_leader = state.last_leader_id;
         let replicas = std::mem::take(&mut state.replicas).into_iter().map(|state| {
             let log = match &state.epochs {
                 Some(epochs) => Ok(LogEpochs::from_wire(state.start, epochs)),
@@ -102,7 +99,8 @@ impl ComparedPartition {
             };
             let is_running =
                 state.can_lead || state.is_starting || active.contains_key(&state.broker_id);
-            Replica { state, is_running, log: log.map_err(str::to_owned) }
+            let is_last_leader = state.broker_id == last_leader;
+            Replica { state, is_running, is_last_leader, log: log.map_err(str::to_owned) }
         });
         ComparedPartition { state, replicas: replicas.collect() }
     }
@@ -130,31 +128,33 @@ impl Replica {
 
     /// Whether the election of this replica is proven to erase nothing on `other`.
     pub fn contains(&self, other: &Replica) -> bool {
-        let (own, theirs) = match (&self.log, &other.log) {
-            (Ok(own), Ok(theirs)) => (own, theirs),
-            (Err(_), Ok(theirs)) => return theirs.end() == Offset::ZERO,
-            (_, Err(_)) => return self.id() == other.id(),
-        };
-
-        own.covers(theirs) && !self.lacks_start_of(other)
+        self.evidence().covers(&other.evidence())
     }
 
-    fn is_ahead_of(&self, other: &Replica) -> bool {
-        self.contains(other) && !other.contains(self)
-    }
-
-    /// Whether `other` has records before the start of this log, which this replica may have lost.
-    ///
-    /// A late start usually means that retention has deleted those records on purpose. But a new
-    /// disk may have received only the last segments of its old log.
-    pub fn lacks_start_of(&self, other: &Replica) -> bool {
-        let (Ok(_), Ok(theirs)) = (&self.log, &other.log) else {
-            return false;
+    pub fn evidence(&self) -> ReplicaEvidence<'_> {
+        let status = match &self.state {
+            OfflineReplica { can_lead: true, .. } => ReplicaStatus::Available,
+            OfflineReplica { is_starting: true, .. } => ReplicaStatus::Starting,
+            _ if self.is_running => ReplicaStatus::Offline,
+            _ => ReplicaStatus::Down,
         };
-
-        // These are the log start offsets. The epochs of a compacted log can begin later, although
-        // the log has lost nothing.
-        self.state.is_presumed_empty && theirs.has_entries() && other.state.start < self.state.start
+        let log = self.log.as_ref().ok().map(|epochs| KnownLog {
+            epochs,
+            start: Offset(self.state.start),
+            syncs: false,
+            max_unsynced_entries: 0,
+            age: Duration::ZERO,
+        });
+        ReplicaEvidence {
+            id: NodeId(self.id()),
+            status,
+            is_registered: !self.is_unregistered(),
+            is_marked: self.state.is_marked,
+            is_last_leader: self.is_last_leader,
+            is_presumed_empty: self.state.is_presumed_empty,
+            log,
+            ..Default::default()
+        }
     }
 }
 
@@ -179,10 +179,14 @@ impl fmt::Display for Choices {
 
 impl Choices {
     pub fn propose<'a>(&self, partition: &'a ComparedPartition) -> Proposal<'a> {
-        let winner = match self.choose_winner(partition) {
+        let winner = match self.find_winner(partition) {
             Ok(winner) => winner,
             Err(reason) => {
-                return Proposal { partition, winner: None, outcome: Outcome::NoWinner(reason) };
+                return Proposal {
+                    partition,
+                    winner: None,
+                    outcome: Outcome::NoWinner(reason.to_string()),
+                };
             }
         };
 
@@ -223,7 +227,8 @@ impl Choices {
         latest_first
             .sort_by_key(|replica| Reverse(replica.log.as_ref().ok().map(LogEpochs::last_entry)));
         for replica in latest_first {
-            let is_outdone = offered.clone().any(|other| other.is_ahead_of(replica));
+            let is_outdone =
+                offered.clone().any(|other| other.evidence().is_ahead_of(&replica.evidence()));
             if !is_outdone && !best.is_some_and(|best| best.contains(replica)) {
                 let choices = Choices { winner: Some(replica.id()), ..Choices::default() };
                 alternatives.push((choices, replica));
@@ -255,74 +260,32 @@ impl Choices {
         is_common.then_some(common)
     }
 
-    fn choose_winner<'a>(&self, partition: &'a ComparedPartition) -> Result<&'a Replica, String> {
-        let mut available = partition.replicas.iter().filter(|replica| replica.state.can_lead);
-        if let Some(id) = self.winner {
-            let named = available.find(|replica| replica.id() == id);
-            return named.ok_or_else(|| format!("broker {id} has no replica that can lead now"));
-        }
+    fn find_winner<'a>(&self, partition: &'a ComparedPartition) -> Result<&'a Replica, WaitReason> {
+        let mut replicas = partition.replicas.iter();
+        let evidence = Evidence {
+            replicas: replicas.clone().map(Replica::evidence).collect(),
+            ..Default::default()
+        };
+        let given_up = replicas.clone().filter(|replica| self.is_given_up(partition, replica));
+        let given_up = Vec::from_iter(given_up.map(|replica| NodeId(replica.id())));
+        let mode = match self.winner {
+            Some(id) => RecoveryMode::Named(NodeId(id)),
+            None => RecoveryMode::Proposal { given_up: &given_up },
+        };
 
-        // The log of a running broker is likely to arrive, so no other log is even proposed.
-        let mut kept = self.kept_replicas(partition);
-        if let Some(unread) = kept.find(|replica| replica.is_running_and_unread()) {
-            return Err(format!("broker {} may run, but its log is not available", unread.id()));
-        }
-
-        let last_leader = partition
-            .replicas
-            .iter()
-            .find(|replica| replica.id() == partition.state.last_leader_id);
-        if let Some(leader) = last_leader {
-            self.check_last_leader(partition, leader)?;
-        }
-
-        // The rank compares only the ends, and would prefer a log that has lost its start.
-        let candidates: Vec<_> = available.collect();
-        let is_behind =
-            |replica: &Replica| candidates.iter().any(|other| other.is_ahead_of(replica));
-        let of_last_leader = last_leader.and_then(|replica| replica.log.as_ref().ok());
-
-        // Among equal logs, the first replica wins.
-        let logs =
-            candidates.iter().filter_map(|replica| Some((*replica, replica.log.as_ref().ok()?)));
-        let best = logs.rev().max_by_key(|(replica, log)| {
-            (
-                !is_behind(replica),
-                log.rank(of_last_leader, false),
-                Reverse(log.start),
-                !replica.state.is_marked,
-            )
-        });
-
-        // The new replicas of an emptied partition need no readable log.
-        let any = candidates.first().copied().filter(|_| self.empties(partition));
-        best.map(|(replica, _)| replica).or(any).ok_or_else(|| "no replica can lead now".to_owned())
+        let winner = match decide(&evidence, mode) {
+            Ok(winner) => replicas.find(|replica| replica.id() == winner.id.0),
+            // The new replicas of an emptied partition need no readable log.
+            Err(WaitReason::NoCandidate) if self.empties(partition) => {
+                replicas.find(|replica| replica.state.can_lead)
+            }
+            Err(reason) => return Err(reason),
+        };
+        winner.ok_or(WaitReason::NoCandidate)
     }
 
-    /// Rule 6.
-    fn check_last_leader(
-        &self,
-        partition: &ComparedPartition,
-        leader: &Replica,
-    ) -> Result<(), String> {
-        let Some(of_leader) = leader.log.as_ref().ok().filter(|_| leader.state.is_presumed_empty)
-        else {
-            return Ok(());
-        };
-
-        let contradicts = |log: &LogEpochs| {
-            log.last_entry() > of_leader.last_entry() && log.contains(of_leader) == Some(false)
-        };
-        match self.kept_replicas(partition).find(|other| other.log.as_ref().is_ok_and(contradicts))
-        {
-            Some(other) => Err(format!(
-                "the last leader's files may be outdated: broker {} has later records, but may lack \
-                 some of broker {}",
-                other.id(),
-                leader.id()
-            )),
-            None => Ok(()),
-        }
+    fn is_given_up(&self, partition: &ComparedPartition, replica: &Replica) -> bool {
+        self.give_up.contains(&replica.id()) || self.empties(partition)
     }
 
     /// Whether `--empty-on` applies. It does not if an old broker has returned meanwhile.
@@ -337,10 +300,7 @@ impl Choices {
         &self,
         partition: &'a ComparedPartition,
     ) -> impl Iterator<Item = &'a Replica> {
-        let gives_up_all = self.empties(partition);
-        let is_given_up =
-            move |replica: &Replica| gives_up_all || self.give_up.contains(&replica.id());
-        partition.replicas.iter().filter(move |replica| !is_given_up(replica))
+        partition.replicas.iter().filter(move |replica| !self.is_given_up(partition, replica))
     }
 }
 
@@ -379,6 +339,7 @@ pub(super) mod tests {
     pub fn partition(index: i32, states: [State<'_>; 3]) -> ComparedPartition {
         let replicas = (1..).zip(states).map(|(broker_id, state)| Replica {
             is_running: !matches!(state, Down | Unregistered),
+            is_last_leader: broker_id == 1,
             state: OfflineReplica {
                 broker_id,
                 broker_epoch: if matches!(state, Unregistered) { -1 } else { 7 },

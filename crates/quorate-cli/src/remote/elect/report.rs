@@ -129,6 +129,9 @@ fn decision_lines(
     };
     let mut lines = vec![format!("{} needs a decision: {situation}", partition_name(partition))];
     lines.extend(replica_lines(partition, proposal.winner));
+    if !partition.state.reason.is_empty() {
+        lines.push(format!("  At the controller, the partition {}.", partition.state.reason));
+    }
 
     // First what loses nothing.
     let is_at_risk =
@@ -245,7 +248,7 @@ fn missing_disks_line<'a>(
 fn replica_lines(partition: &ComparedPartition, winner: Option<&Replica>) -> Vec<String> {
     let describe = |replica: &Replica| {
         let mut line = format!("  broker {}", replica.id());
-        if replica.id() == partition.state.last_leader_id {
+        if replica.is_last_leader {
             line += ", the last leader";
         }
         if replica.state.is_presumed_empty {
@@ -289,7 +292,7 @@ pub fn print_json(proposals: &[Proposal<'_>], offline: usize) {
                 "canLead": replica.state.can_lead,
                 "end": log.map(|log| log.end().0),
                 "error": replica.log.as_ref().err(),
-                "isLastLeader": replica.id() == partition.last_leader_id,
+                "isLastLeader": replica.is_last_leader,
                 "isPresumedEmpty": replica.state.is_presumed_empty,
                 "lastEpoch": log.and_then(LogEpochs::last_entry).map(|(epoch, _)| epoch.0),
                 "loss": proposal.winner.and_then(|winner| describe_loss(winner, replica)),
@@ -308,6 +311,7 @@ pub fn print_json(proposals: &[Proposal<'_>], offline: usize) {
                     "error": reason(&proposal.outcome),
                     "outcome": outcome,
                     "partition": partition.index,
+                    "reason": partition.reason,
                     "replicas": replicas,
                     "topic": partition.topic,
                     "winner": proposal.winner.map(Replica::id),
@@ -348,8 +352,10 @@ fn describe_loss(winner: &Replica, replica: &Replica) -> Option<String> {
         return Some("all its records may be lost".to_owned());
     };
 
-    let head =
-        winner.lacks_start_of(replica).then(|| format!("before offset {}", winner.state.start));
+    let head = winner
+        .evidence()
+        .lacks_start_of(&replica.evidence())
+        .then(|| format!("before offset {}", winner.state.start));
     let tail = (common_end < log.end()).then(|| format!("from offset {common_end} on"));
     let ranges: Vec<String> = head.into_iter().chain(tail).collect();
     Some(format!("its records {} would be lost", ranges.join(" and ")))

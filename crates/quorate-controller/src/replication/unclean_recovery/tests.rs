@@ -1,0 +1,179 @@
+//! The decision table. A case describes the replicas 1 to 3, each by words:
+//!
+//! | Word | Meaning |
+//! |---|---|
+//! | `1:12,0:10` | the log by its epochs and their ends, newest first; `-` for no epoch |
+//! | `15..` | before a log: its start |
+//! | `last`, `elr`, `copy`, `marked` | the last leader, a member of the ELR, an unfinished copy, a marked broker |
+//! | `new` | on a new disk |
+//! | `down`, `sick`, `gone` | stopped, running but fenced, unregistered |
+//! | `cached`, `stock`, `mute` | it does not sync, is a stock broker, cannot describe its log |
+//! | `late` | the timeout has passed |
+
+use quorate_types::{LeaderEpoch, Offset};
+
+use super::*;
+
+fn parse_log(word: &str) -> Option<LogEpochs> {
+    let (start, epochs) = word.split_once("..").unwrap_or(("0", word));
+    let ends = epochs.split(',').filter(|end| *end != "-").map(|end| {
+        let (epoch, end) = end.split_once(':')?;
+        Some((LeaderEpoch(epoch.parse().ok()?), Offset(end.parse().ok()?)))
+    });
+    Some(LogEpochs { start: Offset(start.parse().ok()?), ends: ends.collect::<Option<_>>()? })
+}
+
+fn with_evidence<T>(case: &str, use_evidence: impl FnOnce(&Evidence) -> T) -> T {
+    let words =
+        Vec::from_iter(case.split('|').map(|replica| Vec::from_iter(replica.split_whitespace())));
+    let logs =
+        Vec::from_iter(words.iter().map(|words| words.iter().find_map(|word| parse_log(word))));
+    let age = if case.contains("late") { DEFAULT_RECOVERY_TIMEOUT } else { Duration::ZERO };
+
+    let replicas = (1..).zip(&words).zip(&logs).map(|((id, words), log)| {
+        let has = |word| words.contains(&word);
+        let syncs = !has("cached") && !has("stock");
+        let status = match (has("down") || has("gone"), has("sick")) {
+            (true, _) => ReplicaStatus::Down,
+            (_, true) => ReplicaStatus::Starting,
+            _ => ReplicaStatus::Available,
+        };
+        let source = match (has("stock"), has("mute")) {
+            (true, _) => LogSource::Read,
+            (_, true) => LogSource::Unknown,
+            _ => LogSource::Report,
+        };
+        let log = log.as_ref().map(|epochs| KnownLog {
+            epochs,
+            start: epochs.start,
+            syncs,
+            max_unsynced_entries: 0,
+            age,
+        });
+        ReplicaEvidence {
+            id: NodeId(id),
+            status,
+            is_registered: !has("gone"),
+            is_marked: has("marked"),
+            is_last_leader: has("last"),
+            is_eligible: has("elr"),
+            is_being_added: has("copy"),
+            is_unfinished_copy: has("copy"),
+            is_presumed_empty: has("new"),
+            source,
+            log,
+            running_for: age,
+            ..Default::default()
+        }
+    });
+    use_evidence(&Evidence {
+        replicas: replicas.collect(),
+        reported_logs: logs.iter().flatten().collect(),
+        is_last_leader_next: !case.contains("elr"),
+        has_elr: true,
+        timeout: DEFAULT_RECOVERY_TIMEOUT,
+        ..Default::default()
+    })
+}
+
+/// The winner, with `!` if the election raises an alarm; or `wait`, or `operator`.
+fn outcome(case: &str, mode: RecoveryMode) -> String {
+    match with_evidence(case, |evidence| decide(evidence, mode)) {
+        Ok(winner) if winner.proof.may_lose_records() => format!("{}!", winner.id),
+        Ok(winner) => winner.id.to_string(),
+        Err(reason) if reason.needs_operator() => "operator".to_owned(),
+        Err(_) => "wait".to_owned(),
+    }
+}
+
+/// Each row has a case, and the outcomes of an automatic and of a forced election.
+#[track_caller]
+fn assert_table(table: &[(&str, &str, &str)]) {
+    for (case, automatic, forced) in table {
+        let outcomes =
+            [RecoveryMode::Automatic, RecoveryMode::Forced].map(|mode| outcome(case, mode));
+        assert_eq!(outcomes, [*automatic, *forced], "{case}");
+    }
+}
+
+#[test]
+fn the_best_log_that_extends_the_last_leaders_wins() {
+    assert_table(&[
+        ("last 0:10 | 0:20 | 0:15", "2!", "2!"),
+        ("last - | 0:20 | 0:15", "2!", "2!"),
+        ("last 0:10 | 0:20 | 1:11,0:10", "3!", "3!"),
+        // Figure 8 of the Raft paper.
+        ("last 0:20 | 0:20 | 1:30,0:10", "1!", "1!"),
+        ("last cached 0:10 | 0:20 marked | 0:20", "3!", "3!"),
+    ]);
+}
+
+#[test]
+fn only_an_intact_last_leader_lets_the_timeout_skip_a_replica() {
+    assert_table(&[
+        ("last 0:20 | 0:10 | down", "wait", "1!"),
+        ("last 0:20 late | 0:10 | down", "1!", "1!"),
+        ("last 0:20 | 0:10 | gone", "1!", "1!"),
+        ("last 0:20 late | 0:10 | sick", "wait", "1!"),
+        ("last 0:20 | 0:10 | sick", "wait", "wait"),
+        ("last cached 0:20 late | 0:10 | down", "wait", "1!"),
+        ("last 0:10 late | 0:20 | down", "wait", "2!"),
+        ("last - late | down | down", "wait", "1!"),
+        ("last down late | 0:20 | 0:20", "wait", "2!"),
+        ("last gone late | 0:20 | 0:20", "operator", "2!"),
+    ]);
+}
+
+#[test]
+fn diverged_logs_need_an_operator_unless_the_last_leader_is_reliable() {
+    assert_table(&[
+        ("0:10 | 0:20 | 1:11,0:10", "operator", "3!"),
+        ("last cached 0:10 | 0:20 | 1:11,0:10", "operator", "3!"),
+        ("last - | 0:20 | 1:11,0:10", "operator", "3!"),
+        ("last new 0:20 | 0:10 | 1:99,0:10", "operator", "1!"),
+    ]);
+}
+
+#[test]
+fn a_complete_replica_is_awaited_unless_the_winner_contains_its_log() {
+    assert_table(&[
+        ("last 0:20 late | elr down | 0:20", "wait", "1!"),
+        ("last 0:20 | elr sick 0:20 | 0:20", "1", "1"),
+        ("last 0:20 | elr sick 0:30 | 0:20", "wait", "wait"),
+        ("last new 0:20 late | elr sick 0:20 | down", "wait", "wait"),
+    ]);
+}
+
+#[test]
+fn without_logs_kafkas_rules_apply_except_to_new_disks() {
+    assert_table(&[
+        ("last mute | 0:20 | down", "1!", "1!"),
+        ("last mute down | mute | mute", "wait", "2!"),
+        ("last mute new | mute | mute", "operator", "2!"),
+        ("last mute new | mute sick | mute down", "operator", "wait"),
+        ("last mute new | mute new | mute new", "1!", "1!"),
+        ("mute | mute | mute", "operator", "1!"),
+    ]);
+}
+
+#[test]
+fn an_unfinished_copy_wins_only_in_the_place_of_an_older_replica() {
+    assert_table(&[
+        ("last down | down | copy 0:20", "wait", "wait"),
+        ("last cached 0:10 | 0:10 | copy 0:20", "3!", "3!"),
+        ("copy 0:20 | last cached 0:20 | 0:10", "2!", "2!"),
+    ]);
+    assert_eq!(outcome("last down | down | copy 0:20", RecoveryMode::Requested), "3!");
+}
+
+#[test]
+fn beside_stock_brokers_the_winner_covers_every_log() {
+    assert_table(&[
+        ("0:20 stock | last 0:20 stock | 0:10 stock", "2!", "2!"),
+        ("last 0:10 stock | 0:20 stock | 0:10 stock", "2!", "1!"),
+        ("last 1:12,0:10 stock | 0:20 stock | - stock", "1!", "1!"),
+        ("last 0:20 stock | 1:12,0:10 stock | - stock", "operator", "1!"),
+        ("last 0:20 late | 0:20 stock | stock gone", "wait", "1!"),
+        ("last new - stock | 0:20 stock | 0:20 stock", "operator", "2!"),
+    ]);
+}
