@@ -79,6 +79,7 @@ fn replicas_to_give_up(evidence: &Evidence<'_>, wait: &WaitReason) -> Vec<NodeId
         WaitReason::Logs { replicas, has_timeout: false } => {
             down.into_iter().filter(|id| replicas.contains(id)).collect()
         }
+        WaitReason::NewDisk(replicas) => replicas.clone(),
         _ => Vec::new(),
     }
 }

@@ -195,6 +195,7 @@ fn describe_evidence(image: &MetadataImage, evidence: &Evidence<'_>) -> OfflineP
         start: replica.log.map_or(0, |log| log.start.0),
         epochs: replica.epochs().map(LogEpochs::epochs_to_wire),
         is_being_added: replica.is_being_added,
+        is_disk_missing: evidence.is_disk_missing(replica),
         ..Default::default()
     };
 

@@ -18,7 +18,7 @@ use quorate_protocol::messages::{
     CreateAclsRequest, CreateAclsResponse, DescribeOfflinePartitionsRequest,
     DescribeOfflinePartitionsResponse,
 };
-use quorate_types::{ErrorCode, LeaderEpoch, Offset, TopicId};
+use quorate_types::{ErrorCode, LeaderEpoch, Offset, TopicId, Uuid};
 
 use crate::alter_partition::assign_directory;
 use crate::cluster::*;
@@ -85,6 +85,21 @@ impl Outage {
         self.disks.lock().unwrap().logs.extend(log.map(|log| (broker, log)));
         self.cluster.register_broker(broker);
         self.running.insert(broker);
+        self.run(2);
+    }
+
+    /// Starts the broker with another disk than before.
+    fn start_in(&mut self, broker: i32, log: Log, directory: Uuid) {
+        self.running.remove(&broker);
+        self.run(20);
+
+        let mut registration = self.cluster.registration_request(broker);
+        registration.log_dirs = vec![directory];
+        self.cluster.send_registration(&registration);
+        self.disks.lock().unwrap().logs.insert(broker, log);
+        self.running.insert(broker);
+        self.run(2);
+        assign_directory(&mut self.cluster, broker, directory, self.topic, 0);
         self.run(2);
     }
 
@@ -211,17 +226,23 @@ fn a_last_leader_without_its_volume_is_left_to_an_operator() {
     outage.start(2, Some(SHORT));
     outage.start(3, Some(SHORT));
 
-    let directory = fixed_uuid(0x77, 1);
-    let mut registration = outage.cluster.registration_request(1);
-    registration.log_dirs = vec![directory];
-    outage.cluster.send_registration(&registration);
-    outage.disks.lock().unwrap().logs.insert(1, &[]);
-    outage.running.insert(1);
-    outage.run(2);
-    assign_directory(&mut outage.cluster, 1, directory, outage.topic, 0);
-
+    outage.start_in(1, &[], fixed_uuid(0x77, 1));
     outage.run(200);
     assert!(outage.reason().contains("has a new disk"), "{}", outage.reason());
+}
+
+#[test]
+fn a_follower_without_its_volume_is_awaited_until_the_volume_returns() {
+    let mut outage = Outage::new();
+    outage.start(1, Some(SHORT));
+    outage.start(3, Some(SHORT));
+    outage.start_in(2, &[], fixed_uuid(0x77, 2));
+    outage.run(200);
+    assert_eq!(outage.leader(), None);
+    assert!(outage.reason().contains("--give-up 2`"), "{}", outage.reason());
+
+    outage.start_in(2, LONG, broker_directory(2));
+    assert_eq!(outage.leader(), Some(2));
 }
 
 #[test]

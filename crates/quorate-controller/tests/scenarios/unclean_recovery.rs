@@ -1334,3 +1334,23 @@ fn a_follower_that_has_lost_its_entries_ends_the_leader_epoch() {
     let after = outage.cluster.partition("t", 0);
     assert_eq!((after.leader, after.leader_epoch.0), (before.leader, before.leader_epoch.0 + 1));
 }
+
+#[test]
+fn a_new_disk_counts_as_down_unless_the_last_leaders_log_is_durable() {
+    for (is_durable, leader) in [(true, Some(1)), (false, None)] {
+        let mut outage = Outage::new();
+        outage.is_durable = is_durable;
+        outage.start_with_new_disk(2, EMPTY);
+        outage.start(1, SHORT);
+        outage.start(3, SHORT);
+        outage.run(75);
+        assert_eq!(outage.leader(), leader);
+
+        if !is_durable {
+            outage.assert_offline("`quorate topics elect --give-up 2`");
+            outage.kill(2);
+            outage.start(2, LONG);
+            assert_eq!(outage.leader(), Some(2));
+        }
+    }
+}

@@ -94,6 +94,9 @@ pub struct OfflineReplica {
     /// Whether a reassignment is adding the replica.
     #[field(tag = 0)]
     pub is_being_added: bool,
+    /// Whether the replica has a new disk, and its old disk may hold records that no other has.
+    #[field(tag = 1)]
+    pub is_disk_missing: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

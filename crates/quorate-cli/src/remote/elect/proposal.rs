@@ -11,7 +11,7 @@
 //! 5. **No empty replica is offered while a running replica is unread.** The unread log may be the
 //!    only copy, and a tired operator takes the first option.
 //! 6. **Only the operator gives up a broker.** Even an unregistered broker may still have its disk,
-//!    and the only copy of acknowledged records.
+//!    and the only copy of acknowledged records. So may a broker whose old disk is missing.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -193,7 +193,9 @@ impl Choices {
         // Rules 2 and 4.
         let is_covered =
             |other: &Replica| winner.contains(other) || (self.accept_loss && other.log.is_ok());
-        let is_accepted = self.winner.is_some() || self.kept_replicas(partition).all(is_covered);
+        let mut kept = self.kept_replicas(partition);
+        let is_accepted = self.winner.is_some()
+            || kept.all(|other| is_covered(other) && !other.state.is_disk_missing);
         let outcome = if is_accepted { Outcome::Accepted } else { Outcome::Unproven };
         Proposal { partition, winner: Some(winner), outcome }
     }
@@ -206,7 +208,9 @@ impl Choices {
         let mut alternatives = Vec::new();
 
         // The best of the logs that were read, with the fewest options that accept it.
-        let unread = self.kept_replicas(partition).filter(|replica| replica.log.is_err());
+        let unread = self
+            .kept_replicas(partition)
+            .filter(|replica| replica.log.is_err() || replica.state.is_disk_missing);
         let mut give_up: Vec<i32> =
             self.give_up.iter().copied().chain(unread.map(Replica::id)).collect();
         give_up.sort_unstable();
@@ -468,6 +472,18 @@ pub(super) mod tests {
                 assert_eq!(propose(&command.choices, states), Some((winner.id(), true)));
             }
         }
+    }
+
+    #[test]
+    fn a_missing_disk_must_be_given_up() {
+        let mut partition = partition(0, [SHORT, Rescued(0, &[]), SHORT]);
+        partition.replicas[1].state.is_disk_missing = true;
+        let accept = Choices { accept_loss: true, ..Choices::default() };
+        assert_eq!(accept.propose(&partition).outcome, Outcome::Unproven);
+
+        let (offered, _) = Choices::default().alternatives(&partition).remove(0);
+        assert_eq!(offered.to_string(), "--give-up 2");
+        assert_eq!(offered.propose(&partition).outcome, Outcome::Accepted);
     }
 
     #[test]

@@ -100,6 +100,8 @@ fn collect_replica<'a>(
         is_being_added: partition.adding.contains(&id),
         is_unfinished_copy: is_copy && has_repair_key(active.image),
         is_presumed_empty: partition.is_presumed_empty(id),
+        has_new_disk: partition.is_presumed_empty(id)
+            && partition.directory(id) != Some(DirectoryId::INCOMPLETE),
         source,
         log,
         read_error: logs.read_failure(id).filter(|_| is_unread).map(|failure| &*failure.error),

@@ -56,6 +56,8 @@ pub enum WaitReason {
     LastLeader(NodeId),
     /// The logs of these running stock brokers cannot be read, each for this reason.
     Unreadable(Vec<(NodeId, String)>),
+    /// These replicas have new disks, and only their old disks may have some records.
+    NewDisk(Vec<NodeId>),
     /// No log is proven to be the right one.
     Diverged {
         /// Whether the cause may also be that the longest log is on a new disk.
@@ -145,6 +147,11 @@ impl fmt::Display for WaitReason {
                 });
                 f.write_str(&Vec::from_iter(sentences).join("; "))
             }
+            Self::NewDisk(replicas) => write!(
+                f,
+                "{} has a new disk, and the old one may have the best log",
+                name_brokers(replicas, "and")
+            ),
             Self::Diverged { may_be_new_disk: false } => f.write_str("the logs have diverged"),
             Self::Diverged { may_be_new_disk: true } => {
                 f.write_str("the logs have diverged, or the longest is on a new disk")

@@ -47,6 +47,8 @@ pub struct ReplicaEvidence<'a> {
     pub is_unfinished_copy: bool,
     /// Whether the replica has a new disk, or has lost files.
     pub is_presumed_empty: bool,
+    /// Whether the replica has a new disk. Its old disk may still return.
+    pub has_new_disk: bool,
     /// How the log can become known.
     pub source: LogSource,
     /// The log of the registered process. A restart can cost entries, so no earlier one counts.
@@ -208,6 +210,16 @@ impl<'a> Evidence<'a> {
             Some(leader) => leader.is_presumed_empty,
             None => self.replicas.iter().any(|replica| replica.is_presumed_empty),
         }
+    }
+
+    /// Whether the old disk of `replica` may hold records that no other disk has.
+    pub(crate) fn is_disk_missing(&self, replica: &ReplicaEvidence<'_>) -> bool {
+        // The followers of a leader that syncs have synced too, and are all awaited.
+        let is_replaceable = self.last_leader().is_some_and(|leader| {
+            leader.is_durable()
+                || (leader.id == replica.id && leader.log.is_some_and(|log| log.syncs))
+        });
+        replica.has_new_disk && !is_replaceable && !self.are_all_presumed_empty()
     }
 
     /// The available stock brokers whose logs an automatic election lacks.

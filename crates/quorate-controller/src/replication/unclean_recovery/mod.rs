@@ -22,7 +22,8 @@
 //!    and B hold x from epoch 1, C appends y in epoch 2, and B commits x in epoch 3. C has the
 //!    highest epoch, but lacks x (Raft, figure 8).
 //! 2. **The controller waits for the last leader and for all registered replicas,** because any of
-//!    them may hold the only copy of a committed record.
+//!    them may hold the only copy of a committed record. Unless the last leader's log is durable, a
+//!    replica on a new disk counts as down, until its old disk returns or an operator gives it up.
 //! 3. **After a timeout, replicas that are down are skipped,** if the last leader has reported a
 //!    durable log and nothing suggests that it has lost entries. An unregistered replica is skipped
 //!    under the same condition, but at once.
@@ -317,7 +318,11 @@ fn find_conflict(
     mode: RecoveryMode,
     best: &ReplicaEvidence,
 ) -> Option<WaitReason> {
+    let missing = evidence.ids(|replica| evidence.is_disk_missing(replica));
     match mode {
+        RecoveryMode::Automatic if !missing.is_empty() && !has_complete_log(evidence, best) => {
+            Some(WaitReason::NewDisk(missing))
+        }
         RecoveryMode::Automatic if evidence.has_stock_logs() => {
             let has_new_disk = evidence.replicas.iter().any(|replica| replica.is_presumed_empty);
             let is_proven = !best.is_presumed_empty && covers_known_logs(evidence, best);

@@ -5,7 +5,7 @@
 //! | `1:12,0:10` | the log by its epochs and their ends, newest first; `-` for no epoch |
 //! | `15..` | before a log: its start |
 //! | `last`, `elr`, `copy`, `marked` | the last leader, a member of the ELR, an unfinished copy, a marked broker |
-//! | `new` | on a new disk |
+//! | `new`, `cut` | on a new disk, has lost files |
 //! | `down`, `sick`, `gone` | stopped, running but fenced, unregistered |
 //! | `cached`, `stock`, `mute` | it does not sync, is a stock broker, cannot describe its log |
 //! | `late` | the timeout has passed |
@@ -59,7 +59,8 @@ fn with_evidence<T>(case: &str, use_evidence: impl FnOnce(&Evidence) -> T) -> T 
             is_eligible: has("elr"),
             is_being_added: has("copy"),
             is_unfinished_copy: has("copy"),
-            is_presumed_empty: has("new"),
+            is_presumed_empty: has("new") || has("cut"),
+            has_new_disk: has("new"),
             source,
             log,
             running_for: age,
@@ -131,6 +132,19 @@ fn diverged_logs_need_an_operator_unless_the_last_leader_is_reliable() {
         ("last cached 0:10 | 0:20 | 1:11,0:10", "operator", "3!"),
         ("last - | 0:20 | 1:11,0:10", "operator", "3!"),
         ("last new 0:20 | 0:10 | 1:99,0:10", "operator", "1!"),
+    ]);
+}
+
+#[test]
+fn a_new_disk_counts_as_down_unless_the_last_leaders_log_is_durable() {
+    assert_table(&[
+        ("last 0:10 stock | new - stock | 0:10 stock", "operator", "1!"),
+        ("last cached 0:10 late | new cached - | cached 0:10", "operator", "1!"),
+        ("last cached 0:10 | cut cached - | cached 0:10", "1!", "1!"),
+        ("last 0:10 | new - | 0:10", "1!", "1!"),
+        ("last new - | 0:10 | 0:10", "2!", "2!"),
+        ("last new - | new - | 0:10", "operator", "3!"),
+        ("last new cached - | new cached - | new cached -", "1!", "1!"),
     ]);
 }
 
