@@ -317,10 +317,6 @@ impl BrokerReads {
         }
         if has_failed && known.is_empty() {
             self.retry_at = now + self.backoff.next_delay();
-            // No record marks the end of the timeout of rule 11.
-            if !read.is_probe {
-                logs.next_check.get_or_insert_default();
-            }
         } else {
             self.backoff.reset();
         }

@@ -34,6 +34,7 @@ const BRANCH: Log = &[(1, 12), (0, 10)];
 struct Disks {
     /// A broker without an entry cannot be read.
     logs: BTreeMap<i32, Log>,
+    starts: BTreeMap<i32, i64>,
     read_count: usize,
 }
 
@@ -69,7 +70,7 @@ impl Outage {
             let mut disks = of_reader.lock().unwrap();
             disks.read_count += 1;
             let log = disks.logs.get(&read.broker.0).map(|log| LogEpochs {
-                start: Offset::ZERO,
+                start: Offset(disks.starts.get(&read.broker.0).copied().unwrap_or(0)),
                 ends: log.iter().map(|&(epoch, end)| (LeaderEpoch(epoch), Offset(end))).collect(),
             });
             let logs = log.map(|log| vec![Ok(log); read.logs.len()]);
@@ -157,6 +158,55 @@ fn only_a_log_that_contains_all_others_wins_in_whatever_order_the_brokers_return
     }
 }
 
+/// The leader after the brokers 1 to 3 have returned with these starts and logs.
+fn leader_with(logs: [(i64, Log); 3]) -> Option<i32> {
+    let mut outage = Outage::with(true, "1", 1);
+    for (broker, (start, log)) in (1..).zip(logs) {
+        outage.disks.lock().unwrap().starts.insert(broker, start);
+        outage.start(broker, Some(log));
+    }
+    outage.leader()
+}
+
+#[test]
+fn the_longest_log_wins_whatever_retention_has_left_of_the_others() {
+    const WHOLE: (i64, Log) = (0, &[(1, 20), (0, 10)]);
+    const LONGER: (i64, Log) = (0, &[(1, 30), (0, 10)]);
+    let shapes: [(&str, (i64, Log)); 5] = [
+        ("trimmed", (15, &[(1, 20)])),
+        ("compacted", (10, &[(1, 20)])),
+        ("purged", (20, &[(1, 20)])),
+        ("expired", (20, &[])),
+        ("empty", (0, &[])),
+    ];
+    for (name, shape) in shapes {
+        for at in 0..3 {
+            let mut logs = [WHOLE; 3];
+            logs[at] = shape;
+            let expected = if (name, at) == ("empty", 0) { 2 } else { 1 };
+            assert_eq!(leader_with(logs), Some(expected), "{name} on broker {}", at + 1);
+
+            let next = (at + 1) % 3;
+            logs[next] = LONGER;
+            assert_eq!(leader_with(logs), Some(next as i32 + 1), "{name} on broker {}", at + 1);
+        }
+        assert_eq!(leader_with([shape; 3]), Some(1), "{name} on all brokers");
+    }
+}
+
+#[test]
+fn the_last_leader_covers_the_logs_that_end_before_its_start() {
+    assert_eq!(leader_with([(20, &[]), (0, SHORT), (0, LONG)]), Some(1));
+    assert_eq!(leader_with([(15, &[]), (0, SHORT), (0, LONG)]), Some(3));
+}
+
+#[test]
+fn only_the_last_leader_wins_with_a_log_without_epochs() {
+    assert_eq!(leader_with([(10, &[]), (20, &[]), (10, &[])]), None);
+    assert_eq!(leader_with([(0, &[]), (20, &[]), (0, &[])]), None);
+    assert_eq!(leader_with([(0, SHORT), (20, &[]), (0, LONG)]), Some(3));
+}
+
 #[test]
 fn nobody_is_given_up_and_the_reason_names_the_command() {
     for is_new_cluster in [true, false] {
@@ -204,23 +254,6 @@ fn the_wait_for_an_eligible_replica_names_the_command() {
 }
 
 #[test]
-fn a_slow_start_does_not_use_up_the_timeout_of_an_existing_cluster() {
-    let mut outage = Outage::with(false, "2", 1);
-    for broker in 1..=3 {
-        outage.cluster.register_broker(broker);
-    }
-    outage.run(100);
-
-    outage.running.extend([1, 2, 3]);
-    outage.run(20);
-    assert_eq!(outage.leader(), None);
-
-    outage.disks.lock().unwrap().logs.extend([(1, SHORT), (2, LONG), (3, SHORT)]);
-    outage.run(12);
-    assert_eq!(outage.leader(), Some(2));
-}
-
-#[test]
 fn a_last_leader_without_its_volume_is_left_to_an_operator() {
     let mut outage = Outage::with(true, "1", 1);
     outage.start(2, Some(SHORT));
@@ -265,23 +298,14 @@ fn an_unreadable_broker_is_named_and_retried_with_backoff() {
 }
 
 #[test]
-fn an_existing_cluster_elects_the_last_leader_after_the_timeout_if_it_cannot_read() {
-    let mut outage = Outage::with(false, "2", 1);
-    [1, 2, 3].into_iter().for_each(|broker| outage.start(broker, None));
-    outage.run(50);
-    assert_eq!(outage.leader(), None);
-    outage.run(25);
-    assert_eq!(outage.leader(), Some(1));
-}
-
-#[test]
-fn an_existing_cluster_keeps_a_longer_log_that_it_has_read() {
-    let mut outage = Outage::with(false, "2", 1);
-    for (broker, log) in [(1, Some(SHORT)), (2, Some(LONG)), (3, None)] {
-        outage.start(broker, log);
+fn no_cluster_elects_blindly_because_a_read_has_failed() {
+    for logs in [[None; 3], [Some(SHORT), Some(LONG), None]] {
+        let mut outage = Outage::with(false, "2", 1);
+        (1..).zip(logs).for_each(|(broker, log)| outage.start(broker, log));
+        outage.run(200);
+        assert_eq!(outage.leader(), None);
+        assert!(outage.reason().contains("cannot read the log of broker 3"));
     }
-    outage.run(80);
-    assert_eq!(outage.leader(), Some(2));
 }
 
 #[test]

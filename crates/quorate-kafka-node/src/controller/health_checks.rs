@@ -41,11 +41,11 @@ use super::split_brain::SplitBrainDetector;
 use crate::codec::KafkaCodec;
 use crate::health::{
     DurabilityScan, HealthReport, HealthRequest, MAX_EXAMPLES, MIN_INSYNC_REPLICAS, MetadataReport,
-    Outage, PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes, balancer_problems,
-    broker_problems, certificate_problems, default_min_isr, format_count, lookup_problem,
-    quorum_problems, refused_brokers_problem, scram_problem, slow_controller_problems,
-    split_brain_problem, storage_problems, unknown_voters_problem, version_notes,
-    wrong_address_problem,
+    Outage, PartitionScan, Problem, ProblemData, ProblemKind, VoterAddress, balancer_notes,
+    balancer_problems, broker_problems, certificate_problems, default_min_isr, format_count,
+    lookup_problem, quorum_problems, refused_brokers_problem, scram_problem,
+    slow_controller_problems, split_brain_problem, storage_problems, unknown_voters_problem,
+    version_notes, wrong_address_problem,
 };
 
 /// About 0.3 ms of work, or 3 ms if each partition is a topic with its own configuration.
@@ -330,29 +330,26 @@ impl CheckedNode<'_> {
         probing.take(MAX_EXAMPLES).map(|worker| note(worker.id)).collect()
     }
 
-    /// Sentences about the stock brokers whose logs an election could not compare. An error can
-    /// name a host.
-    fn unreadable_broker_notes(&self, shows_names: bool) -> Vec<String> {
+    /// The stock brokers whose logs an election could not compare. An error can name a host.
+    fn unreadable_broker_problems(&self, shows_names: bool) -> Vec<Problem> {
         let image = &self.published.image;
         let soft_state =
             self.replica.engine.soft_state().filter(|_| image.features().is_elr_enabled());
         let brokers =
             soft_state.into_iter().flat_map(|soft| unreadable_brokers(image, &soft.managers));
 
-        let consequence = if image.has_safe_defaults() {
-            "its partitions need `quorate topics elect`"
-        } else {
-            "their last leader is elected, which can lose records"
+        let problem = |(id, error): (NodeId, &str)| {
+            let summary = format!(
+                "The controller cannot read the logs of broker {id}, so its partitions stay offline \
+                 after a crash of all replicas. Let the controller reach a listener and read the \
+                 topics, or set quorate.broker.client.config"
+            );
+            Problem {
+                detail: shows_names.then(|| error.to_owned()),
+                ..Problem::new(ProblemKind::UnreadableBroker, Some(id), summary)
+            }
         };
-        let note = |(id, error)| {
-            let error = if shows_names { format!(" ({error})") } else { String::new() };
-            format!(
-                "The controller cannot read the logs of broker {id}{error}. After a crash of all \
-                 replicas, {consequence}. Let the controller reach a listener and read the topics, \
-                 or set quorate.broker.client.config."
-            )
-        };
-        brokers.take(MAX_EXAMPLES).map(note).collect()
+        brokers.take(MAX_EXAMPLES).map(problem).collect()
     }
 
     /// Sentences about the nodes that could collect passwords, if this controller is active.
@@ -439,7 +436,7 @@ impl CheckedNode<'_> {
                 }),
             );
             report.notes.extend(balancer_notes(&self.published.image, status, shows_names));
-            report.notes.extend(self.unreadable_broker_notes(shows_names));
+            problems.extend(self.unreadable_broker_problems(shows_names));
             report.notes.extend(self.untrusted_listener_notes());
             let voters = self.published.view(self.replica).voter_ids();
             report.notes.extend(version_notes(&self.published.image, &voters));

@@ -112,6 +112,8 @@ problem_kinds! {
     OutOfSpace = "outOfSpace",
     /// A call of a broker's storage does not return.
     HungStorage = "hungStorage",
+    /// The controller cannot read the logs of a stock broker, which it must compare after a crash.
+    UnreadableBroker = "unreadableBroker",
 }
 
 impl ProblemKind {

@@ -399,7 +399,7 @@ pub(super) mod tests {
             // An expired log keeps its offsets.
             ([EMPTY, SHORT, Log(15, &[(0, 15)])], Some((3, true))),
             ([EMPTY, SHORT, Log(15, &[])], Some((2, false))),
-            ([Log(15, &[]), SHORT, SHORT], Some((1, false))),
+            ([Log(15, &[]), SHORT, SHORT], Some((1, true))),
             ([EMPTY, SHORT, Log(10, &[])], Some((2, true))),
             ([EMPTY, NEWER, Log(15, &[(0, 15)])], Some((2, false))),
             ([EMPTY, LONG, Log(15, &[])], Some((2, true))),

@@ -28,24 +28,12 @@ pub(in crate::replication) fn collect_evidence<'a>(
     let has_elr = active.image.features().is_elr_enabled();
     let replicas =
         partition.replicas.iter().map(|node| collect_replica(active, partition, reports, *node));
-    let replicas: Vec<_> = replicas.collect();
-
-    // The timeout runs from the first failed read, and restarts with each broker that returns.
-    let unreadable = replicas.iter().filter(|replica| replica.read_error.is_some());
-    let failed_at =
-        unreadable.filter_map(|replica| Some(logs.read_failure(replica.id)?.first_at)).min();
-    let has_given_up_reading = !active.image.has_safe_defaults()
-        && failed_at.is_some_and(|failed_at| {
-            let mut running = replicas.iter().map(|replica| replica.running_for);
-            active.now.since(failed_at) >= timeout && running.all(|time| time >= timeout)
-        });
 
     Evidence {
-        replicas,
+        replicas: replicas.collect(),
         reported_logs: reports.iter().filter_map(|report| report.log.as_ref()).collect(),
         is_last_leader_next: has_elr && partition.isr.is_empty() && partition.elr.is_empty(),
         has_elr,
-        has_given_up_reading,
         timeout,
     }
 }

@@ -20,8 +20,6 @@ pub struct Evidence<'a> {
     pub is_last_leader_next: bool,
     /// Whether the feature ELR is on.
     pub has_elr: bool,
-    /// Whether the timeout of rule 11 has passed.
-    pub has_given_up_reading: bool,
     /// How long an election waits for a replica that is down, if it may skip that replica.
     pub timeout: Duration,
 }
@@ -146,7 +144,14 @@ impl<'a> ReplicaEvidence<'a> {
 
     /// Whether the election of this replica is proven to erase nothing on `other`.
     pub fn covers(&self, other: &ReplicaEvidence<'_>) -> bool {
+        let has_led = self.is_last_leader && !self.is_presumed_empty;
         match (self.epochs(), other.epochs()) {
+            // The last leader has committed its own records at all those offsets.
+            (Some(own), Some(theirs)) if has_led && theirs.end() <= own.start => true,
+            // Without an epoch, nothing shows that this log is no abandoned branch.
+            (Some(own), _) if own.last_entry().is_none() && own.start > Offset::ZERO => {
+                self.id == other.id
+            }
             (Some(own), Some(theirs)) => own.covers(theirs) && !self.lacks_start_of(other),
             (None, Some(theirs)) => theirs.end() == Offset::ZERO,
             (_, None) => self.id == other.id,

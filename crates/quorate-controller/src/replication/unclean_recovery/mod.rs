@@ -47,9 +47,8 @@
 //!    would pass for the log that the replica had.
 //! 10. **Beside stock brokers, which do not sync, every log must be known, and the winner must
 //!     cover all others.** A tail does not count if the last leader's log has a later epoch, which
-//!     has replaced that tail. This rule needs ELR, and replaces rules 3, 4, 7 and 8.
-//! 11. **A cluster with Kafka's defaults elects the last leader after the timeout,** if a running
-//!     broker cannot be read. A known log that covers all other known logs still wins.
+//!     has replaced that tail. Only the last leader wins with a log that has expired and has no
+//!     epoch. This rule needs ELR, and replaces rules 3, 4, 7 and 8.
 //!
 //! The logs of stock brokers can diverge if a new leader dies within a heartbeat interval of its
 //! election. Such a partition waits for an operator.
@@ -207,12 +206,6 @@ fn compare_logs(evidence: &Evidence, mode: RecoveryMode) -> Option<Choice> {
             && may_have_more(replica)
             && is_awaited(evidence, mode, replica)
     });
-    if is_strict && evidence.has_given_up_reading && !awaited.is_empty() {
-        let has_leader = evidence.last_leader().is_some_and(|leader| !awaited.contains(&leader.id));
-        let best = best.filter(|best| has_leader && find_conflict(evidence, mode, best).is_none());
-        return best.map(|best| Ok((best.id, ElectionReason::MostCompleteLog)));
-    }
-
     Some(match (best, mode) {
         (Some(best), _) if awaited.is_empty() => find_conflict(evidence, mode, best)
             .map_or(Ok((best.id, ElectionReason::MostCompleteLog)), Err),
@@ -239,17 +232,17 @@ fn most_complete_log<'e, 'a>(
         // The last entries alone would prefer a log that has lost its start, and say nothing about
         // a log that has expired.
         let is_behind = evidence.candidates().any(|(other, _)| other.is_ahead_of(replica));
-        let completeness =
-            (!is_behind, of_leader.is_none_or(|last| log.extends(last)), log.last_entry());
+        let extends_leader = of_leader.is_none_or(|last| log.extends(last));
 
         // Among equal logs of stock brokers the last leader wins, as in Kafka. An operator gets the
         // log that starts first. Otherwise the preferred replica wins, unless it is marked.
-        let as_in_kafka = is_strict.then_some((
-            !replica.is_presumed_empty,
-            replica.is_last_leader,
-            !replica.is_unfinished_copy,
-        ));
-        (completeness, as_in_kafka, is_proposal.then_some(Reverse(log.start)), !replica.is_marked)
+        let is_kafkas_choice = is_strict && replica.is_last_leader;
+        (
+            (!is_behind, is_kafkas_choice, extends_leader, log.last_entry()),
+            is_strict.then_some((!replica.is_presumed_empty, !replica.is_unfinished_copy)),
+            is_proposal.then_some(Reverse(log.start)),
+            !replica.is_marked,
+        )
     };
     evidence.candidates().rev().max_by_key(rank).map(|(replica, _)| replica)
 }
