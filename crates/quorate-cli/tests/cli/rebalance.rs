@@ -504,7 +504,7 @@ fn the_printed_commands_run_in_a_shell_for_a_topic_that_looks_like_an_option() {
 }
 
 #[test]
-fn an_emptied_first_partition_keeps_the_minimum_isr_of_the_others() {
+fn an_emptied_partition_may_have_fewer_replicas_than_the_others() {
     let mut cluster = EmbeddedBrokers::start(Plugins::default(), &[3, 4]);
     cluster.succeed("topics create t -p 2 -r 2");
     cluster.succeed("configs --topic t --set min.insync.replicas=2");
@@ -514,13 +514,9 @@ fn an_emptied_first_partition_keeps_the_minimum_isr_of_the_others() {
     cluster.succeed("brokers unregister 3");
     cluster.succeed("brokers unregister 4");
 
-    let before = cluster.replicas("t");
-    let (code, text) = cluster.run("topics elect t --partition 0 --empty-on 2 --execute");
-    assert!(code == 1 && text.contains("at least 2 brokers"), "{text}");
-    assert_eq!(cluster.replicas("t"), before);
-
-    cluster.succeed("topics elect t --partition 0 --empty-on 2,5 --execute");
-    cluster.succeed("topics elect t --partition 1 --empty-on 2 --execute");
+    cluster.succeed("topics elect t --partition 0 --empty-on 2 --execute");
+    cluster.succeed("topics elect t --partition 1 --empty-on 2,5 --execute");
+    assert!(wait_until(|| cluster.replicas("t").iter().map(|nodes| nodes.len()).eq([1, 2])));
 }
 
 #[test]

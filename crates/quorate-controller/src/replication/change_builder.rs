@@ -44,8 +44,8 @@ pub(super) struct PartitionChangeRules {
     pub metadata_version: MetadataVersion,
     /// Whether ELR is on.
     pub elr_enabled: bool,
-    /// The ISR size at or above which the ELR is empty: the topic's `min.insync.replicas`, but at
-    /// most the number of replicas of partition 0.
+    /// The ISR size at or above which the ELR is empty: the topic's `min.insync.replicas`. A leader
+    /// with fewer replicas commits with all of them, and then none is left for the ELR.
     pub min_isr: usize,
     /// How a leader is elected.
     pub election: Election,

@@ -284,12 +284,10 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         let topic = image.topics().by_id(topic).filter(|topic| !topic.is_single_owner())?;
         let rules = self.controller.topic_rules(proposal.state(), topic.name());
 
-        // An ISR could never reach a minimum above the replication factor.
-        let replicas = topic.partition(0).map_or(rules.min_isr, |first| first.replicas.len());
         Some(PartitionChangeRules {
             metadata_version: image.features().metadata_version(),
             elr_enabled: image.features().is_elr_enabled(),
-            min_isr: rules.min_isr.min(replicas),
+            min_isr: rules.min_isr,
             recovery_timeout: self.controller.unclean_recovery_timeout(),
             election: if rules.allows_unclean_election {
                 Election::Unclean

@@ -295,3 +295,17 @@ fn broker_0_is_elected_like_any_other_and_version_3_proves_a_clean_shutdown() {
     cluster.unfence_broker(0);
     assert_eq!(cluster.partition_state("t"), "0 [0]");
 }
+
+#[test]
+fn a_small_first_partition_does_not_lower_the_minimum_isr_of_the_others() {
+    let mut cluster = TestController::with_brokers(4);
+    let replicas: [&[i32]; 2] = [&[4, 1, 2], &[1, 2, 3]];
+    cluster.create_topic_with_configs("t", &replicas, &[("min.insync.replicas", "2")]);
+    let shrunk = crate::reassignment::reassign_partition(&mut cluster, "t", Some(&[4]));
+    assert_eq!(shrunk, ErrorCode::None);
+
+    [3, 2, 1].into_iter().for_each(|broker| cluster.fence_broker(broker));
+    assert_eq!(cluster.partition("t", 1).elr, crate::cluster::node_list(&[1, 2]));
+    cluster.unfence_broker(2);
+    assert_eq!(cluster.partition("t", 1).leader.map(|leader| leader.0), Some(2));
+}

@@ -2,13 +2,8 @@
 //!
 //! The move only adds empty replicas, so it loses nothing yet. The election that follows gives up
 //! the records. If the command is interrupted in between, it can be repeated.
-//!
-//! As in Kafka, the controller caps the minimum ISR of a whole topic at the number of replicas of
-//! partition 0. So the command refuses too few brokers for that partition, if they would lower the
-//! minimum of the other partitions.
 
 use anyhow::bail;
-use quorate::metadata::__private::Durability;
 use quorate::protocol::messages::AlterPartitionReassignmentsRequest;
 use quorate::protocol::messages::alter_partition_reassignments::{
     ReassignablePartition, ReassignableTopic,
@@ -52,21 +47,6 @@ pub fn check(
         if brokers[..index].contains(id) {
             bail!("--empty-on: broker {id} is named twice. Nothing was changed");
         }
-    }
-
-    // The controller caps the minimum ISR of all partitions at the number of replicas of the first
-    // one. With a lower minimum, it would no longer remember their eligible leader replicas.
-    let topic = image.topics().by_name(&partition.topic);
-    if partition.index == 0
-        && topic.is_some_and(|topic| topic.partition_count() > 1)
-        && let Some(min_isr) = Durability::new(&image).min_isr(Some(&partition.topic))
-        && brokers.len() < min_isr.min(unregistered.len())
-    {
-        bail!(
-            "--empty-on: name at least {} brokers, and add brokers to the cluster if necessary. With fewer replicas \
-             of partition 0, the topic's other partitions could lose records in a later election. Nothing was changed",
-            min_isr.min(unregistered.len())
-        );
     }
 
     let ids = |replicas: &[&OfflineReplica]| {
