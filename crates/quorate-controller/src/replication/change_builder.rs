@@ -312,6 +312,7 @@ impl<'a> PartitionChangeBuilder<'a> {
             && self.partition.last_known_elr.len() == 1
             && self.target_isr.is_empty()
             && self.target_elr.is_empty();
+        evidence.commits_need_follower = rules.min_isr > 1;
 
         let winner = decide(&evidence, rules.election.recovery_mode()).ok();
         winner.filter(|winner| self.target_replicas.contains(&winner.id))

@@ -1291,7 +1291,7 @@ fn two_continuations_of_a_log_that_may_have_lost_entries_need_an_operator() {
 }
 
 #[test]
-fn an_election_raises_no_alarm_only_if_it_contains_a_complete_log() {
+fn an_election_raises_no_alarm_if_it_contains_a_complete_log() {
     use quorate_metadata::LeaderRecovery;
 
     // Broker 1 stays in the ELR, because it does not restart.
@@ -1305,8 +1305,25 @@ fn an_election_raises_no_alarm_only_if_it_contains_a_complete_log() {
     assert!(*partition.isr == [NodeId(2)] && partition.elr.is_empty());
 
     let mut outage = Outage::new();
+    outage.is_durable = false;
     [1, 2, 3].into_iter().for_each(|broker| outage.start(broker, LONG));
     assert_eq!(outage.cluster.partition("t", 0).leader_recovery, LeaderRecovery::Recovering);
+}
+
+#[test]
+fn a_restart_of_all_replicas_raises_no_alarm_if_their_logs_sync() {
+    for (log, order) in [LONG, EMPTY].into_iter().flat_map(|log| ORDERS.map(|order| (log, order))) {
+        let mut outage = Outage::with(true, "2");
+        order.into_iter().for_each(|broker| outage.start(broker, log));
+        assert_eq!(outage.cluster.partition_state("t"), "1 [1]", "{log:?} {order:?}");
+    }
+
+    // The last leader has reported its log, but is not unfenced yet.
+    let mut outage = Outage::new();
+    outage.register(1, &[broker_directory(1)]);
+    outage.run_while_sick(1, LONG, 1);
+    [2, 3].into_iter().for_each(|broker| outage.start(broker, LONG));
+    assert_eq!(outage.cluster.partition_state("t"), "2 [2]");
 }
 
 #[test]

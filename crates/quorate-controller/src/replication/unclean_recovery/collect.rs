@@ -33,6 +33,7 @@ pub(in crate::replication) fn collect_evidence<'a>(
         replicas: replicas.collect(),
         reported_logs: reports.iter().filter_map(|report| report.log.as_ref()).collect(),
         is_last_leader_next: has_elr && partition.isr.is_empty() && partition.elr.is_empty(),
+        commits_need_follower: false,
         has_elr,
         timeout,
     }

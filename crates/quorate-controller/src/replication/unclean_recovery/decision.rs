@@ -32,7 +32,8 @@ pub enum ElectionReason {
 /// What an election is known to keep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Proof {
-    /// The winner contains the log of a member of the ISR or the ELR.
+    /// The winner contains the log of a member of the ISR or the ELR, or the durable logs of all
+    /// replicas.
     CompleteLog,
     /// The winner contains the durable log of the last leader, which may have unnoticed damage.
     LastLeadersLog,

@@ -18,6 +18,8 @@ pub struct Evidence<'a> {
     pub reported_logs: Vec<&'a LogEpochs>,
     /// Whether Kafka would elect the last leader, because the ISR and the ELR are or become empty.
     pub is_last_leader_next: bool,
+    /// Whether the minimum ISR is above 1. Only the proof depends on it, not the winner.
+    pub commits_need_follower: bool,
     /// Whether the feature ELR is on.
     pub has_elr: bool,
     /// How long an election waits for a replica that is down, if it may skip that replica.
@@ -247,10 +249,15 @@ impl<'a> Evidence<'a> {
             && !has_source(LogSource::Unknown)
     }
 
-    /// Whether the last leader has reported a complete log, as far as the controller can tell.
+    /// Whether the last leader can lead, with a complete log as far as the controller can tell.
     pub(crate) fn is_last_leader_intact(&self) -> bool {
-        let leader =
-            self.last_leader().filter(|leader| leader.is_available() && leader.is_durable());
+        self.last_leader().is_some_and(ReplicaEvidence::is_available)
+            && self.is_leaders_log_intact()
+    }
+
+    /// Whether the last leader has reported a durable log, and nothing suggests a loss of entries.
+    pub(crate) fn is_leaders_log_intact(&self) -> bool {
+        let leader = self.last_leader().filter(|leader| leader.is_durable());
         let Some((leader, log)) = leader.and_then(|leader| Some((leader, leader.log?))) else {
             return false;
         };

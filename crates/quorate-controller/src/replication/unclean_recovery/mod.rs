@@ -455,10 +455,19 @@ fn prove(evidence: &Evidence, winner: &ReplicaEvidence) -> Proof {
         return Proof::CompleteLog;
     }
 
-    let of_leader = evidence.last_leader().and_then(ReplicaEvidence::candidate_log);
+    let of_leader = evidence.last_leader().and_then(ReplicaEvidence::epochs);
     let logs = winner.epochs().zip(of_leader);
     let has_all = logs.is_some_and(|(own, last)| own.contains(last) == Some(true));
-    if has_all && evidence.is_last_leader_intact() { Proof::LastLeadersLog } else { Proof::None }
+    if !has_all || !evidence.is_leaders_log_intact() {
+        return Proof::None;
+    }
+
+    // The other logs confirm the leader's. If it could commit alone, its empty log may still be
+    // what a deletion of its files has left.
+    let is_confirmed = evidence.replicas.iter().all(ReplicaEvidence::is_durable)
+        && covers_known_logs(evidence, winner)
+        && (winner.has_entries() || evidence.commits_need_follower);
+    if is_confirmed { Proof::CompleteLog } else { Proof::LastLeadersLog }
 }
 
 /// Whether `winner` has all committed records, although it is in neither the ISR nor the ELR.

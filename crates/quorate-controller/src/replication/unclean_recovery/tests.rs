@@ -159,6 +159,18 @@ fn a_complete_replica_is_awaited_unless_the_winner_contains_its_log() {
 }
 
 #[test]
+fn only_a_possible_loss_raises_an_alarm() {
+    assert_table(&[
+        ("last 0:20 | 0:20 | 0:10", "1", "1"),
+        ("last sick 0:20 | 0:20 | 0:20", "2", "2"),
+        ("last 1:12,0:10 | 0:20 | -", "1", "1"),
+        ("last 0:20 | 0:20 | cached 0:20", "1!", "1!"),
+        ("last cached 0:20 | 0:20 | 0:20", "1!", "1!"),
+        ("last - | - | -", "1!", "1!"),
+    ]);
+}
+
+#[test]
 fn without_logs_kafkas_rules_apply_except_to_new_disks() {
     assert_table(&[
         ("last mute | 0:20 | down", "1!", "1!"),
