@@ -34,7 +34,7 @@ use quorate_types::{MonoTime, NodeId};
 
 use super::copy::{CopyProgress, CopyState};
 use super::plan::MoverInput;
-use crate::replication::awaited_replicas;
+use crate::planner::PlanContext;
 use crate::shards::is_single_owner;
 
 /// The shortest timeout of rule 2.
@@ -163,7 +163,11 @@ impl Moves {
 
     /// The moves in the input's image, and the managed copies that have now stalled for the first
     /// time.
-    pub(super) fn update(&self, input: &MoverInput) -> (Moves, Vec<(PartitionId, NodeId)>) {
+    pub(super) fn update(
+        &self,
+        context: &PlanContext,
+        input: &MoverInput,
+    ) -> (Moves, Vec<(PartitionId, NodeId)>) {
         let MoverInput { image, settings, now, .. } = input;
         let mut next = self.keep_stall_counts(input);
         let mut new_stalls = Vec::new();
@@ -178,7 +182,7 @@ impl Moves {
                 current.manage();
             }
 
-            let awaited = awaited_replicas(&partition);
+            let awaited = input.awaited_replicas(context, id, &partition);
             let is_observed =
                 current.reason.is_some() || (settings.is_rebalancing() && !awaited.is_empty());
             if !(current.is_managed() || is_observed) || is_single_owner(image, id.topic) {

@@ -101,6 +101,18 @@ pub(super) struct Candidate<'a> {
 }
 
 impl MoverInput {
+    /// The replicas that the partition's reassignment waits for.
+    pub(super) fn awaited_replicas(
+        &self,
+        context: &PlanContext,
+        id: PartitionId,
+        partition: &Partition,
+    ) -> NodeList {
+        let topic = self.image.topics().by_id(id.topic);
+        let min_isr = topic.map_or(1, |topic| context.min_isr(&self.image, topic.name()));
+        awaited_replicas(partition, min_isr)
+    }
+
     pub(super) fn is_leaving(&self, partition: &Partition, node: NodeId) -> bool {
         self.brokers.is_leaving(&self.image, partition, node)
     }
@@ -119,12 +131,12 @@ impl Plan for MoverPlan {
     const IS_ABANDONED_IF_LATE: bool = false;
 
     fn compute(context: &PlanContext, input: &MoverInput) -> MoverPlan {
-        let (moves, new_stalls) = input.memory.moves.update(input);
+        let (moves, new_stalls) = input.memory.moves.update(context, input);
         let rules = Rules::new(&input.image, context.plugins.placer());
         let mut receivers = Receivers::new(input, &moves, rules);
 
         // These changes come first, because they add no load and may free a disk.
-        let endings = moves.managed().filter_map(|id| plan_ending(input, &moves, id));
+        let endings = moves.managed().filter_map(|id| plan_ending(context, input, &moves, id));
         let mut plan = MoverPlan {
             changes: endings.take(MAX_CHANGES).collect(),
             status: describe_moves(input, &moves),
@@ -205,7 +217,7 @@ impl MoverPlan {
             return;
         };
 
-        let to_replace = replicas_to_replace(input, &self.memory.moves, id, state);
+        let to_replace = replicas_to_replace(context, input, &self.memory.moves, id, state);
         let result = if state.leader.is_none() {
             Err(WaitReason::NoLeader.into())
         } else if to_replace.is_empty() {
@@ -263,7 +275,12 @@ fn describe_moves(input: &MoverInput, moves: &Moves) -> RepairStatus {
 }
 
 /// Completes a managed move, or takes its copy back. Both also happen during a pause.
-fn plan_ending(input: &MoverInput, moves: &Moves, id: PartitionId) -> Option<PlannedChange> {
+fn plan_ending(
+    context: &PlanContext,
+    input: &MoverInput,
+    moves: &Moves,
+    id: PartitionId,
+) -> Option<PlannedChange> {
     let partition = input.image.topics().partition(id).filter(|state| state.leader.is_some())?;
 
     let take_back = |receiver: NodeId| {
@@ -276,7 +293,7 @@ fn plan_ending(input: &MoverInput, moves: &Moves, id: PartitionId) -> Option<Pla
         (disk.copies.get(&id)?.is_paused && can_take_back(&partition, receiver))
             .then_some(Change::TakeBack { receiver, bytes })
     };
-    let change = match awaited_replicas(&partition) {
+    let change = match input.awaited_replicas(context, id, &partition) {
         awaited if awaited.is_empty() => Change::Complete,
         awaited => awaited.into_iter().find_map(take_back)?,
     };
@@ -312,13 +329,17 @@ fn partitions_by_urgency(input: &MoverInput, moves: &Moves) -> Vec<PartitionId> 
 
 /// The replicas that should be replaced next, in the order in which they are tried.
 fn replicas_to_replace(
+    context: &PlanContext,
     input: &MoverInput,
     moves: &Moves,
     id: PartitionId,
     state: &Partition,
 ) -> NodeList {
-    let mut replicas =
-        if state.is_reassigning() { awaited_replicas(state) } else { state.replicas.clone() };
+    let mut replicas = if state.is_reassigning() {
+        input.awaited_replicas(context, id, state)
+    } else {
+        state.replicas.clone()
+    };
     replicas.retain(|node| input.is_leaving(state, *node) || moves.is_stalled(id, *node));
 
     // Replacing a replica that is out of sync enlarges the ISR, so that comes first.

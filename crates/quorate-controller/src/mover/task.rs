@@ -176,7 +176,8 @@ fn execute(
         Action::DeclareDead(broker) => push_config(proposal, broker, DEAD_CONFIG, Some("true")),
         Action::Complete(id) => {
             let before = state_of(proposal, id);
-            assert!(awaited_replicas(&before).is_empty(), "{id:?} still waits for a copy");
+            // The minimum ISR may have changed since the plan, so the completion checks it again.
+            assert!(awaited_replicas(&before, 0).is_empty(), "{id:?} still waits for a copy");
             controller.replication().complete_reassignment(proposal, id, &before)
         }
         Action::Reassign(id, replaced, target) => {

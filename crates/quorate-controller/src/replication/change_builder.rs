@@ -4,7 +4,7 @@
 //! completes them:
 //!
 //! 1. A reassignment completes if the added replicas are in sync. If it removes more replicas than
-//!    it adds, all its targets must be in sync.
+//!    it adds, all its targets must be in sync. It must not [leave too few](leaves_too_few) copies.
 //! 2. With ELR on, members that leave an ISR below the minimum size join the ELR.
 //! 3. A leader is elected. A leader from the ELR becomes the only member of the ISR, which may
 //!    complete a reassignment, and clears the ELR if the minimum size is 1. An uncleanly elected
@@ -156,14 +156,14 @@ impl<'a> PartitionChangeBuilder<'a> {
     ) -> Option<PartitionChangeRecord> {
         let mut record = unchanged_record(self.id);
 
-        self.complete_reassignment();
+        self.complete_reassignment(rules);
         self.populate_target_elr(rules);
 
         let unclean = self.elect_leader(rules, active, &mut record);
         if !unclean {
             // If the ISR is now a single leader from the ELR, that leader may be the only target of
             // a reassignment, which then completes.
-            self.complete_reassignment();
+            self.complete_reassignment(rules);
             let replicas = &self.target_replicas;
             self.target_elr.retain(|node| replicas.contains(node));
         }
@@ -188,14 +188,14 @@ impl<'a> PartitionChangeBuilder<'a> {
 
     /// Step 1.
     #[inline]
-    fn complete_reassignment(&mut self) {
+    fn complete_reassignment(&mut self, rules: &PartitionChangeRules) {
         if !self.target_removing.is_empty() || !self.target_adding.is_empty() {
-            self.complete_pending_reassignment();
+            self.complete_pending_reassignment(rules);
         }
     }
 
     #[cold]
-    fn complete_pending_reassignment(&mut self) {
+    fn complete_pending_reassignment(&mut self, rules: &PartitionChangeRules) {
         let stays = |node: &&NodeId| !self.target_removing.contains(node);
         let isr: NodeList = self.target_isr.iter().filter(stays).copied().collect();
         let replicas: NodeList = self.target_replicas.iter().filter(stays).copied().collect();
@@ -209,8 +209,16 @@ impl<'a> PartitionChangeBuilder<'a> {
             return;
         }
 
+        // A member that leaves the ISR with this change still has all committed records.
+        let is_complete = |node| {
+            let is_eligible = self.target_elr.contains(&node) || self.partition.is_in_isr(node);
+            self.target_isr.contains(&node)
+                || (rules.elr_enabled && is_eligible && self.unclean_shutdown_replica != Some(node))
+        };
         let required = required_in_isr(&replicas, &self.target_adding, &self.target_removing);
-        if required.iter().all(|node| isr.contains(node)) {
+        if required.iter().all(|node| isr.contains(node))
+            && !leaves_too_few(&replicas, &self.target_removing, rules.min_isr, is_complete)
+        {
             self.target_isr = isr;
             self.target_replicas = Cow::Owned(replicas);
             self.target_removing = Cow::default();
@@ -435,11 +443,31 @@ fn required_in_isr<'a>(
     if adding.len() < removing.len() { target } else { adding }
 }
 
+/// Whether `removed` has a replica with all committed records, and `remaining` has fewer of those
+/// than a commit needs. One failed disk could then lose acknowledged records.
+pub(super) fn leaves_too_few(
+    remaining: &[NodeId],
+    removed: &[NodeId],
+    min_isr: usize,
+    is_complete: impl Fn(NodeId) -> bool,
+) -> bool {
+    let count = |nodes: &[NodeId]| nodes.iter().filter(|node| is_complete(**node)).count();
+    count(removed) > 0 && count(remaining) < min_isr.min(remaining.len())
+}
+
 /// The replicas that the partition's reassignment waits for.
-pub(crate) fn awaited_replicas(partition: &Partition) -> NodeList {
+pub(crate) fn awaited_replicas(partition: &Partition, min_isr: usize) -> NodeList {
     let target = partition.target_replicas();
-    let required = required_in_isr(&target, &partition.adding, &partition.removing);
-    required.iter().copied().filter(|node| !partition.is_in_isr(*node)).collect()
+    let lagging = |nodes: &[NodeId]| -> NodeList {
+        nodes.iter().copied().filter(|node| !partition.is_in_isr(*node)).collect()
+    };
+    let is_complete = |node| partition.is_in_isr(node) || partition.is_in_elr(node);
+
+    let required = lagging(required_in_isr(&target, &partition.adding, &partition.removing));
+    if required.is_empty() && leaves_too_few(&target, &partition.removing, min_isr, is_complete) {
+        return lagging(&target);
+    }
+    required
 }
 
 /// The record that assigns the replica on `node` to `directory`; `None` if it is there already, or

@@ -2,7 +2,8 @@
 //!
 //! During a reassignment, a partition has the target replicas and the replicas that are being
 //! removed. The reassignment completes when the added replicas are in the ISR, which may be at
-//! once. If it lowers the replication factor, all targets must be in the ISR.
+//! once. If it lowers the replication factor, all targets must be in the ISR. Neither its completion
+//! nor its cancellation reduces the replicas with all committed records below the minimum ISR.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,8 @@ use quorate_types::{ErrorCode, NodeId, TopicId};
 
 use super::ReplicationControlManager;
 use super::change_builder::{
-    PartitionChangeBuilder, PartitionChangeRules, node_ids_from_wire, node_ids_to_wire,
+    PartitionChangeBuilder, PartitionChangeRules, leaves_too_few, node_ids_from_wire,
+    node_ids_to_wire,
 };
 use super::election::Election;
 use super::leader_and_isr::PartitionChangeCache;
@@ -268,6 +270,16 @@ fn cancel_reassignment<'a>(
         if !rules.elr_enabled {
             isr.push(*first);
         }
+    }
+
+    let is_complete = |node| before.is_in_isr(node) || before.is_in_elr(node);
+    if rules.election != Election::Unclean
+        && leaves_too_few(&replicas, &before.adding, rules.min_isr, is_complete)
+    {
+        return reject(
+            "without the added replicas, fewer than min.insync.replicas would have all committed \
+             records; let a previous replica catch up first",
+        );
     }
 
     let change = PartitionChangeBuilder::new(id, before).target_isr(isr);

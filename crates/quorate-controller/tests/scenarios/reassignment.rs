@@ -222,3 +222,53 @@ fn removed_replicas_are_sorted_and_an_unclean_cancellation_elects_a_recovering_l
     assert_eq!(reassign_partition(&mut cluster, "t", None), NoError);
     assert_eq!(cluster.partition_state("t"), "1! [1]");
 }
+
+/// The brokers 4 and 5 are to replace the brokers 1 and 3, at a minimum ISR of 2. The leader 3 and
+/// broker 4 commit without the others.
+fn half_finished_move() -> TestController {
+    let mut cluster = TestController::with_brokers(5);
+    cluster.create_topic_with_configs("t", &[&[3, 1, 2]], &[("min.insync.replicas", "2")]);
+    assert_eq!(reassign_partition(&mut cluster, "t", Some(&[4, 5, 2])), NoError);
+    assert_eq!(set_isr(&mut cluster, "t", &[3, 4]), NoError);
+    cluster
+}
+
+#[test]
+fn a_cancellation_does_not_leave_fewer_complete_replicas_than_the_minimum() {
+    let mut cluster = half_finished_move();
+    assert_eq!(reassign_partition(&mut cluster, "t", None), ErrorCode::InvalidReplicaAssignment);
+
+    cluster.fence_broker(4);
+    assert_eq!(cluster.partition_state("t"), "3 [3] elr [4]");
+    assert_eq!(reassign_partition(&mut cluster, "t", None), ErrorCode::InvalidReplicaAssignment);
+
+    assert_eq!(set_isr(&mut cluster, "t", &[3, 1]), NoError);
+    assert_eq!(reassign_partition(&mut cluster, "t", None), NoError);
+}
+
+#[test]
+fn an_unfinished_copy_can_be_taken_back_below_the_minimum() {
+    let mut cluster = TestController::with_brokers(4);
+    cluster.create_topic_with_configs("t", &[&[1, 2]], &[("min.insync.replicas", "2")]);
+    assert_eq!(reassign_partition(&mut cluster, "t", Some(&[1, 4])), NoError);
+    cluster.fence_broker(2);
+    assert_eq!(cluster.unregister_broker(2), NoError);
+    assert_eq!(reassign_partition(&mut cluster, "t", None), NoError);
+}
+
+#[test]
+fn a_move_does_not_end_with_fewer_complete_replicas_than_the_minimum() {
+    let mut cluster = TestController::with_brokers(4);
+    cluster.create_topic_with_configs("t", &[&[3, 1, 2]], &[("min.insync.replicas", "2")]);
+    assert_eq!(reassign_partition(&mut cluster, "t", Some(&[4, 1, 2])), NoError);
+    assert_eq!(set_isr(&mut cluster, "t", &[3]), NoError);
+    assert_eq!(cluster.unregister_broker(1), NoError);
+    assert_eq!(cluster.unregister_broker(2), NoError);
+    assert_eq!(set_isr(&mut cluster, "t", &[3, 4]), NoError);
+    assert_eq!(cluster.partition_state("t"), "3 [3,4]");
+
+    cluster.register_broker(1);
+    cluster.unfence_broker(1);
+    assert_eq!(set_isr(&mut cluster, "t", &[3, 4, 1]), ErrorCode::NewLeaderElected);
+    assert_eq!(cluster.partition_state("t"), "4 [4,1]");
+}
