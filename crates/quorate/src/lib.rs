@@ -150,6 +150,7 @@
 pub mod admin;
 pub mod backup;
 mod box_future;
+mod broker_identity;
 #[cfg(feature = "tls")]
 mod certificates;
 mod client_options;

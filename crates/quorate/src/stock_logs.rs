@@ -23,7 +23,9 @@ use quorate_protocol::messages::fetch::{FetchPartition, FetchTopic};
 use quorate_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsTopic};
 use quorate_protocol::messages::{FetchRequest, FetchResponse, ListOffsetsRequest};
 use quorate_protocol::records::Listener;
-use quorate_types::{Address, ErrorCode, LeaderEpoch, Offset, SecurityProtocol};
+use quorate_types::{Address, ErrorCode, LeaderEpoch, NodeId, Offset, SecurityProtocol};
+
+use crate::broker_identity::{IdentityError, check_identity};
 
 /// The time between two looks at a broker that has not applied the metadata yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -69,17 +71,18 @@ impl StockBroker {
     /// Connects to the listener with this `name`. Without a name, it tries each listener that has
     /// the security protocol of a configuration, in the order of the `configs`. Each listener
     /// can give this client another principal, so one that may read the first of the `wanted` logs
-    /// is preferred.
+    /// is preferred. The `configs` must name the cluster.
     ///
     /// # Errors
-    /// If no such listener accepts the connection.
+    /// If no such listener leads to the broker `id`.
     pub fn connect(
+        id: NodeId,
         listeners: &[Listener],
         name: Option<&str>,
         configs: &[ConnectionConfig],
         wanted: &[WantedLog],
     ) -> Result<StockBroker, BrokerLogError> {
-        let (mut denied, mut failure) = (None, None);
+        let (mut denied, mut failures) = (None, Vec::new());
         for config in configs {
             for listener in listeners {
                 let protocol = SecurityProtocol(listener.security_protocol);
@@ -90,34 +93,42 @@ impl StockBroker {
                     continue;
                 }
 
-                let address = Address::new(listener.host.clone(), listener.port);
-                match Connection::open(&address.to_string(), config) {
-                    Ok(connection) => {
-                        let timeout = config.request_timeout;
-                        let broker =
-                            StockBroker { connection, timeout, max_fetched_logs: usize::MAX };
+                match StockBroker::open(id, listener, config) {
+                    Ok(broker) => {
                         if broker.probe(wanted).is_ok() {
                             return Ok(broker);
                         }
                         denied.get_or_insert(broker);
                     }
                     Err(error) => {
-                        failure.get_or_insert(format!(
-                            "listener {}: {}",
-                            listener.name,
-                            describe(error)
-                        ));
+                        failures.push(format!("listener {}: {}", listener.name, describe(error)));
                     }
                 }
             }
         }
 
         let names = listeners.iter().map(|listener| &*listener.name).collect::<Vec<_>>().join(", ");
-        let failure = failure.unwrap_or_else(|| match name {
+        let failure = match name {
+            _ if !failures.is_empty() => failures.join("; "),
             Some(name) => format!("the broker has no listener {name}, only {names}"),
             None => format!("the listeners {names} need another security.protocol"),
-        });
+        };
         denied.ok_or(failure.into())
+    }
+
+    fn open(
+        id: NodeId,
+        listener: &Listener,
+        config: &ConnectionConfig,
+    ) -> Result<StockBroker, IdentityError> {
+        let address = Address::new(listener.host.clone(), listener.port);
+        let connection = Connection::open(&address.to_string(), config)?;
+        check_identity(&connection, address, config.cluster_id.clone(), id)?;
+        Ok(StockBroker {
+            connection,
+            timeout: config.request_timeout,
+            max_fetched_logs: usize::MAX,
+        })
     }
 
     /// Checks that the broker lets this client read the topic of the first of these logs, which may

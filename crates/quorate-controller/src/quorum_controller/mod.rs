@@ -99,7 +99,7 @@ pub(crate) type Proposal<'a> = quorate_engine::Proposal<'a, QuorumController>;
     alias = "ProducerIdControlManager"
 )]
 pub struct QuorumController {
-    cluster_id: String,
+    pub(crate) cluster_id: String,
     /// The engine sets this before the first command.
     pub(crate) node_id: NodeId,
     config: ControllerConfig,

@@ -65,6 +65,8 @@ impl From<String> for BrokerLogError {
 /// A request to one broker.
 #[derive(Debug, Clone)]
 pub struct LogRead {
+    /// The cluster to which the broker must belong.
+    pub cluster_id: String,
     /// The broker.
     pub broker: NodeId,
     /// The listeners of its registration.
@@ -274,6 +276,7 @@ impl BrokerReads {
         }
 
         Some(LogRead {
+            cluster_id: controller.cluster_id.clone(),
             broker: broker.id,
             listeners: broker.endpoints.iter().map(Into::into).collect(),
             logs: ids.into_iter().filter_map(|id| wanted_log(image, id)).collect(),

@@ -6,7 +6,7 @@ use quorate::__private::StockBroker;
 use quorate::client::ConnectionConfig;
 use quorate::metadata::PartitionId;
 use quorate::protocol::messages::describe_offline_partitions::ActiveBroker;
-use quorate::types::{LeaderEpoch, TopicId};
+use quorate::types::{LeaderEpoch, NodeId, TopicId};
 use quorate_controller::__private::{BrokerLogError, WantedLog};
 
 use super::proposal::{ComparedPartition, Replica};
@@ -71,7 +71,8 @@ fn read_broker(
     };
     show_progress(0);
     let configs = std::slice::from_ref(config);
-    let mut broker = StockBroker::connect(&broker.listeners, listener, configs, &unread.logs)?;
+    let mut broker =
+        StockBroker::connect(NodeId(id), &broker.listeners, listener, configs, &unread.logs)?;
 
     let mut done = 0;
     for batch in unread.logs.chunks(LOGS_PER_READ) {

@@ -32,12 +32,14 @@ fn run(read: &LogRead, choices: &[ClientSecurity]) -> LogReadResult {
     let configs = choices.iter().map(|security| {
         let mut config = security.connection_config();
         config.client_id = "quorate-controller".to_owned();
+        config.cluster_id = Some(read.cluster_id.clone());
         config.connect_timeout = CONNECT_TIMEOUT;
         config.request_timeout = REQUEST_TIMEOUT;
         config
     });
     let configs: Vec<_> = configs.collect();
-    let mut broker = StockBroker::connect(&read.listeners, None, &configs, &read.logs)?;
+    let mut broker =
+        StockBroker::connect(read.broker, &read.listeners, None, &configs, &read.logs)?;
 
     if read.is_probe {
         return broker.probe(&read.logs).map(|()| Vec::new());
