@@ -30,6 +30,9 @@ use crate::broker_identity::{IdentityError, check_identity};
 /// The time between two looks at a broker that has not applied the metadata yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// How long a quota may refuse every Fetch. Kafka's default window lasts 11 s.
+const MAX_QUOTA_WAIT: Duration = Duration::from_mins(2);
+
 /// With this replica id, ListOffsets needs no leader, and ignores the high watermark.
 const DEBUGGING_REPLICA_ID: i32 = -2;
 const LATEST_TIMESTAMP: i64 = -1;
@@ -63,7 +66,7 @@ struct EpochEnd {
 pub struct StockBroker {
     connection: Connection,
     timeout: Duration,
-    /// The number of logs in a Fetch, which a quota can lower.
+    /// The number of logs in the next Fetch.
     max_fetched_logs: usize,
 }
 
@@ -94,7 +97,7 @@ impl StockBroker {
                 }
 
                 match StockBroker::open(id, listener, config) {
-                    Ok(broker) => {
+                    Ok(mut broker) => {
                         if broker.probe(wanted).is_ok() {
                             return Ok(broker);
                         }
@@ -124,11 +127,7 @@ impl StockBroker {
         let address = Address::new(listener.host.clone(), listener.port);
         let connection = Connection::open(&address.to_string(), config)?;
         check_identity(&connection, address, config.cluster_id.clone(), id)?;
-        Ok(StockBroker {
-            connection,
-            timeout: config.request_timeout,
-            max_fetched_logs: usize::MAX,
-        })
+        Ok(StockBroker { connection, timeout: config.request_timeout, max_fetched_logs: 1 })
     }
 
     /// Checks that the broker lets this client read the topic of the first of these logs, which may
@@ -136,15 +135,15 @@ impl StockBroker {
     ///
     /// # Errors
     /// If the request fails or is denied.
-    pub fn probe(&self, wanted: &[WantedLog]) -> Result<(), BrokerLogError> {
-        if wanted.is_empty() {
+    pub fn probe(&mut self, wanted: &[WantedLog]) -> Result<(), BrokerLogError> {
+        let Some(first) = wanted.first() else {
             return Ok(());
-        }
+        };
 
         // A broker checks no permission for a topic that it does not know yet.
         let began = Instant::now();
         loop {
-            let response = self.fetch(wanted.iter().take(1).map(|log| (log, -1)))?;
+            let response = self.fetch(std::iter::once((first, -1)))?;
             let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
             match partitions.map(|found| found.error_code).next() {
                 Some(code @ ErrorCode::TopicAuthorizationFailed) => {
@@ -239,17 +238,13 @@ impl StockBroker {
             let epoch = search.as_ref().ok()?.next_epoch()?;
             Some(((log.id.topic.0, log.id.index), (log, epoch, search)))
         });
-        let mut pending: BTreeMap<_, _> = unfinished.take(self.max_fetched_logs).collect();
+        let mut pending: BTreeMap<_, _> = unfinished.collect();
         if pending.is_empty() {
             return Ok(false);
         }
 
         let response = self.fetch(pending.values().map(|(log, epoch, _)| (*log, *epoch)))?;
-        if response.responses.is_empty() && response.throttle_time_ms > 0 {
-            self.wait_for_quota(pending.len(), response.throttle_time_ms)?;
-            return Ok(true);
-        }
-
+        let unfinished_count = pending.len();
         for topic in response.responses {
             for found in topic.partitions {
                 let Some((_, requested, result)) =
@@ -276,51 +271,61 @@ impl StockBroker {
                 }
             }
         }
-        if !pending.is_empty() {
+        if pending.len() == unfinished_count {
             return Err("the response to Fetch lacks a partition".to_owned());
         }
         Ok(true)
     }
 
-    /// Kafka answers a Fetch that exceeds a quota with an empty response. A response that is larger
-    /// than the whole quota would never pass, so the next one is smaller.
-    fn wait_for_quota(&mut self, fetched_logs: usize, throttle_ms: i32) -> Result<(), String> {
-        if self.max_fetched_logs == 1 && fetched_logs == 1 {
-            return Err("a quota on consumers refuses even the smallest Fetch".to_owned());
-        }
-        self.max_fetched_logs = fetched_logs.div_ceil(2);
-
-        let throttle = Duration::from_millis(throttle_ms.unsigned_abs().into());
-        std::thread::sleep(throttle.min(self.timeout));
-        Ok(())
-    }
-
-    /// Fetches beyond the end of each log, with this last epoch.
+    /// Fetches beyond the end of each log, with this last epoch. The response may cover only the
+    /// first logs.
+    ///
+    /// Kafka answers a Fetch that exceeds a quota with an empty response, and mutes the connection
+    /// in proportion to the excess. A response that is larger than the whole quota never passes. So
+    /// the requests begin with one log, double after a success, and halve after a refusal.
     fn fetch<'a>(
-        &self,
-        logs: impl Iterator<Item = (&'a WantedLog, i32)>,
+        &mut self,
+        logs: impl Iterator<Item = (&'a WantedLog, i32)> + Clone,
     ) -> Result<FetchResponse, String> {
-        let mut topics = BTreeMap::new();
-        for (log, last_fetched_epoch) in logs {
-            let topic_id = log.id.topic.0;
-            let topic =
-                topics.entry(topic_id).or_insert(FetchTopic { topic_id, ..Default::default() });
-            topic.partitions.push(FetchPartition {
-                partition: log.id.index,
-                current_leader_epoch: log.leader_epoch.0,
-                fetch_offset: i64::MAX,
-                last_fetched_epoch,
-                ..Default::default()
-            });
-        }
+        let began = Instant::now();
+        loop {
+            let logs = logs.clone().take(self.max_fetched_logs);
+            let count = logs.clone().count();
+            let response = self.connection.send(&fetch_request(logs)).map_err(describe)?;
+            if !response.error_code.is_none() {
+                return Err(refusal(response.error_code));
+            }
+            if !response.responses.is_empty() || response.throttle_time_ms <= 0 {
+                self.max_fetched_logs = 2 * count;
+                return Ok(response);
+            }
 
-        let request = FetchRequest { topics: topics.into_values().collect(), ..Default::default() };
-        let response = self.connection.send(&request).map_err(describe)?;
-        match response.error_code {
-            ErrorCode::None => Ok(response),
-            code => Err(refusal(code)),
+            // Even the smallest Fetch is refused until the earlier ones have left the window. The
+            // throttle time is much shorter than that.
+            let throttle = Duration::from_millis(response.throttle_time_ms.unsigned_abs().into());
+            if began.elapsed() + throttle > MAX_QUOTA_WAIT {
+                return Err("a quota on consumers refuses every Fetch; raise it".to_owned());
+            }
+            self.max_fetched_logs = count.div_ceil(2);
+            std::thread::sleep(throttle.max(POLL_INTERVAL));
         }
     }
+}
+
+fn fetch_request<'a>(logs: impl Iterator<Item = (&'a WantedLog, i32)>) -> FetchRequest {
+    let mut topics = BTreeMap::new();
+    for (log, last_fetched_epoch) in logs {
+        let topic_id = log.id.topic.0;
+        let topic = topics.entry(topic_id).or_insert(FetchTopic { topic_id, ..Default::default() });
+        topic.partitions.push(FetchPartition {
+            partition: log.id.index,
+            current_leader_epoch: log.leader_epoch.0,
+            fetch_offset: i64::MAX,
+            last_fetched_epoch,
+            ..Default::default()
+        });
+    }
+    FetchRequest { topics: topics.into_values().collect(), ..Default::default() }
 }
 
 type ListResult = Result<ListedOffset, ErrorCode>;

@@ -224,3 +224,16 @@ fn a_listener_that_leads_to_another_broker_or_cluster_is_skipped() {
         }
     }
 }
+
+#[test]
+fn all_logs_are_read_although_a_quota_refuses_even_the_smallest_fetch_for_a_while() {
+    let broker = MockBroker { quota: 250, ..MockBroker::new(2, Proof::ApiVersions) };
+    assert_eq!(read_ends(&[broker], 300), Ok(vec![20; 300]));
+}
+
+#[test]
+fn a_quota_that_lets_nothing_pass_is_named() {
+    let broker = MockBroker::new(2, Proof::ApiVersions);
+    let error = read_ends(&[MockBroker { quota: 0, throttle_time_ms: i32::MAX, ..broker }], 1);
+    assert_eq!(error.unwrap_err(), "a quota on consumers refuses every Fetch; raise it");
+}
