@@ -416,10 +416,19 @@ impl EpochSearch {
     }
 
     fn finish(self) -> Result<LogEpochs, String> {
-        if self.log.end() != self.end {
-            return Err(format!("its records up to offset {} have no leader epoch", self.end));
+        if self.log.end() == self.end {
+            return Ok(self.log);
         }
-        Ok(self.log)
+
+        // Only a fetch that has found an epoch raises this bound. The last records then have an
+        // epoch that the metadata does not know.
+        if *self.untested.start() > 0 {
+            return Err(format!("its records up to offset {} have an unknown epoch", self.end));
+        }
+
+        // DeleteRecords drops the epochs at once, but stores the new start only once a minute. A
+        // crash in between brings the deleted records back, without their epochs.
+        Ok(LogEpochs { start: self.end, ends: Vec::new() })
     }
 }
 
@@ -479,7 +488,15 @@ mod tests {
     }
 
     #[test]
-    fn a_log_without_epochs_does_not_count_as_empty() {
-        assert_eq!(search(0, &[]), None);
+    fn a_log_without_epochs_has_expired_up_to_its_end() {
+        for start in [0, 40, 100] {
+            assert_eq!(read_log(start, &[]), Some(LogEpochs { start: Offset(100), ends: vec![] }));
+        }
+    }
+
+    #[test]
+    fn records_beyond_the_current_leader_epoch_do_not_count_as_expired() {
+        assert_eq!(search(0, &[(1001, 0)]), None);
+        assert_eq!(search(0, &[(7, 0), (1001, 60)]), None);
     }
 }
