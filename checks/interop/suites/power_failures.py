@@ -1,23 +1,32 @@
 """All stock brokers crash under load, and the controller compares their logs before it elects."""
 
+import itertools
+import math
 import os
 import re
+import shutil
 import time
 
+from batches.record_batch import Batch, Record
 from harness import procs
 from harness.certs import Authority
 from harness.clusters import StockBroker
 from harness.controllers import StandaloneController, in_parallel
-from harness.procs import Server, wait_until
+from harness.procs import Server, free_ports, wait_until
 from harness.releases import build_previous_release
 from harness.steps import check, step
 from harness.topic_admin import TopicAdmin
 
-BROKERS = (4, 5, 6)
 PARTITIONS = int(os.environ.get("QUORATE_INTEROP_PARTITIONS", "1000"))
+
+# A broker needs an open file for each replica, so more than 15,000 partitions get more than three brokers.
+BROKERS = range(4, 4 + max(3, math.ceil(PARTITIONS / 5000)))
+LEADER, FOLLOWER, OTHER = REPLICAS = list(BROKERS[:3])
 SESSION_SECONDS = 6
 WAIT_SECONDS = 120 + PARTITIONS // 20
 TOPIC = "orders"
+QUOTA_PARTITIONS = 300
+BATCH = 10
 
 
 class PowerFailuresSuite:
@@ -34,7 +43,7 @@ class PowerFailuresSuite:
     def stop(self):
         pass
 
-    @step(f"a controller and three stock brokers with {PARTITIONS} partitions", setup=True)
+    @step(f"a controller and {len(BROKERS)} stock brokers with {PARTITIONS} partitions", setup=True)
     def start(self):
         self.quorum = StandaloneController(self.context, 1, "quorate", self.common_entries()).start()
         self.brokers = {n: StockBroker(self.context, self.quorum, n, entries=self.common_entries()) for n in BROKERS}
@@ -50,6 +59,106 @@ class PowerFailuresSuite:
             self.admin.call("CreatePartitions", 2, grown)
         self.wait_until_healthy()
 
+    # This step comes before any load, because only logs with records count against the quota.
+    @step("a broker stays down, and the command and the controller read 300 logs despite a quota", needs=["start"])
+    def give_up(self):
+        self.admin.create("small", REPLICAS, 2)
+        more = [{"brokerIds": REPLICAS}] * (QUOTA_PARTITIONS - 1)
+        grown = {"name": "small", "count": QUOTA_PARTITIONS, "assignments": more}
+        self.admin.call("CreatePartitions", 2, {"topics": [grown], "timeoutMs": 30000})
+        for index in range(QUOTA_PARTITIONS):
+            self.produce("small", index)
+
+        quota = ["--alter", "--entity-type", "users", "--entity-default"]
+        self.tool("kafka-configs", *quota, "--add-config", "consumer_byte_rate=2048")
+        self.leave_first_broker_down()
+        self.wait_for_health(f"`quorate topics elect --give-up {LEADER}`")
+        out = self.quorate(1, f"topics elect small --give-up {LEADER}")
+        winners = re.findall(r"^small-\d+: broker \d+ wins", out, re.MULTILINE)
+        check(len(winners) == QUOTA_PARTITIONS, f"{len(winners)} winners: {out[-2000:]}")
+        self.quorate(0, f"topics elect small --partition 0 --give-up {LEADER} --execute")
+
+        self.start_brokers(LEADER)
+        self.wait_until_healthy()
+        self.tool("kafka-configs", *quota, "--delete-config", "consumer_byte_rate")
+        self.admin.delete("small")
+
+    @step("all brokers advertise localhost, which leads to the last leader with a cut log", needs=["start"])
+    def shared_address(self):
+        self.lose_last_batch("shared")
+        originals = {broker.properties: broker.properties.read_text() for broker in self.brokers.values()}
+        port = free_ports(len(BROKERS))
+        for own_port, broker in enumerate(self.brokers.values(), port):
+            entries = {
+                "listeners": f"LOCAL://127.0.0.1:{own_port},PLAINTEXT://{broker.address}",
+                "advertised.listeners": f"LOCAL://localhost:{port},PLAINTEXT://{broker.address}",
+                "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,LOCAL:PLAINTEXT",
+            }
+            add_entries(broker.properties, entries)
+
+        # The controller must not find the shared port closed.
+        self.start_brokers(LEADER)
+        self.start_brokers(*BROKERS[1:])
+        for path, text in originals.items():
+            path.write_text(text)
+        return self.check_ends({"shared": 2 * BATCH})
+
+    @step("the only intact follower starts once without its volume, and no record is lost", needs=["start"])
+    def missing_volume(self):
+        self.lose_last_batch("volume")
+        follower = self.brokers[FOLLOWER]
+        volume = follower.log_dirs[0]
+        unmounted = volume.rename(volume.with_name("unmounted"))
+        follower.format()
+        self.start_brokers(*BROKERS)
+
+        def needs_give_up():
+            return f"--give-up {FOLLOWER}" in self.run_quorate("topics elect volume --execute")[1]
+
+        wait_until(lambda: self.admin.state("volume").leader != -1 or needs_give_up(), WAIT_SECONDS, "decision")
+        time.sleep(3)
+        early_leader = self.admin.state("volume").leader
+
+        follower.server.terminate(WAIT_SECONDS)
+        shutil.rmtree(volume)
+        unmounted.rename(volume)
+        self.start_brokers(FOLLOWER)
+        result = self.check_ends({"volume": 2 * BATCH})
+        check(early_leader == -1, f"broker {early_leader} was elected without the volume")
+        return result
+
+    @step("logs are empty, trimmed, purged or expired, and each replica in turn has newer records", needs=["start"])
+    def log_shapes(self):
+        ends, cuts = {}, []
+        for shape, keeper in itertools.product(("empty", "trimmed", "purged", "expired"), (None, *REPLICAS)):
+            topic = f"{shape}-{keeper or 'equal'}"
+            ends[topic] = self.create_with_shape(topic, shape)
+            if keeper:
+                cuts += self.segment_sizes(topic, set(REPLICAS) - {keeper})
+                self.produce(topic)
+                ends[topic] += BATCH
+        self.fail_power(topic)
+        for file, size in cuts:
+            os.truncate(file, size)
+
+        # A broker stores the starts of its logs once a minute, and the power has failed before that.
+        for broker in self.brokers.values():
+            (broker.log_dirs[0] / "log-start-offset-checkpoint").unlink(missing_ok=True)
+        self.start_brokers(*BROKERS)
+        return self.check_ends(ends)
+
+    @step("all records expire on the leader while its follower is down, and the leader is killed", needs=["start"])
+    def expired_leader(self):
+        self.admin.create("expired", [LEADER, FOLLOWER], 1)
+        self.produce("expired")
+        self.brokers[FOLLOWER].server.terminate(WAIT_SECONDS)
+        self.produce("expired")
+        self.expire("expired", 2 * BATCH, [LEADER])
+
+        self.brokers[LEADER].server.kill()
+        self.start_brokers(LEADER, FOLLOWER)
+        return self.check_ends({"expired": 2 * BATCH})
+
     @step("all brokers die at once and two of three copies lose their ends, but no record is lost", needs=["start"])
     def cut_files(self):
         return self.crash_and_cut()
@@ -62,19 +171,6 @@ class PowerFailuresSuite:
             time.sleep(SESSION_SECONDS + 2)
         producer.kill()
         return self.restart()
-
-    @step("a broker stays down, and the command that health prints reads the logs despite a quota", needs=["start"])
-    def give_up(self):
-        quota = ["--alter", "--entity-type", "users", "--entity-default"]
-        self.tool("kafka-configs", *quota, "--add-config", "consumer_byte_rate=2048")
-        self.admin.create("small", list(BROKERS), 2)
-        self.leave_first_broker_down()
-        self.wait_for_health(f"`quorate topics elect --give-up {BROKERS[0]}`")
-        self.quorate(0, f"topics elect small --give-up {BROKERS[0]} --execute")
-
-        self.tool("kafka-configs", *quota, "--delete-config", "consumer_byte_rate")
-        self.start_brokers(BROKERS[0])
-        self.wait_until_healthy()
 
     @step("the previous release takes over while partitions wait, and this one takes over again", needs=["start"])
     def rollback(self):
@@ -121,7 +217,95 @@ class PowerFailuresSuite:
 
     @staticmethod
     def common_entries():
-        return {"broker.heartbeat.interval.ms": 500, "broker.session.timeout.ms": SESSION_SECONDS * 1000}
+        return {
+            "broker.heartbeat.interval.ms": 500,
+            "broker.session.timeout.ms": SESSION_SECONDS * 1000,
+            "log.initial.task.delay.ms": 1000,
+            "log.retention.check.interval.ms": max(1000, PARTITIONS),
+        }
+
+    def produce(self, topic, index=0):
+        """Writes one batch, which all replicas in the ISR acknowledge."""
+        batch = Batch([Record(int(time.time() * 1000), None, b"record")] * BATCH)
+        data = {"name": topic, "partitionData": [{"index": index, "records": batch.encode()}]}
+
+        # Only the errors of a broker that does not know the partition yet allow a retry.
+        def is_written():
+            response = self.admin.call("Produce", 9, {"acks": -1, "timeoutMs": 30000, "topicData": [data]}, LEADER)
+            code = response["responses"][0]["partitionResponses"][0]["errorCode"]
+            check(code in (0, 3, 6), response)
+            return code == 0
+
+        wait_until(is_written, WAIT_SECONDS, f"write to {topic}-{index}")
+
+    def log_end(self, topic, n):
+        """The end of the log on a broker, which need not lead."""
+        request = {"replicaId": -2, "topics": [{"name": topic, "partitions": [{"timestamp": -1}]}]}
+        return self.admin.call("ListOffsets", 6, request, n)["topics"][0]["partitions"][0]["offset"]
+
+    def create_with_shape(self, topic, shape):
+        """Returns the end of the logs."""
+        self.admin.create(topic, REPLICAS, 2)
+        if shape == "empty":
+            return 0
+
+        self.produce(topic)
+        if shape == "expired":
+            self.expire(topic, BATCH, REPLICAS)
+        else:
+            start = BATCH if shape == "purged" else BATCH // 2
+            request = {"topics": [{"name": topic, "partitions": [{"offset": start}]}], "timeoutMs": 30000}
+            result = self.admin.call("DeleteRecords", 2, request, LEADER)["topics"][0]["partitions"][0]
+            check(result["lowWatermark"] == start, result)
+        return BATCH
+
+    def expire(self, topic, end, ids):
+        """Lets retention delete the records on these brokers, but no later records."""
+
+        def has_expired(n):
+            files = (self.brokers[n].log_dirs[0] / f"{topic}-0").glob("*.log")
+            return [int(file.stem) for file in files] == [end]
+
+        def keeps_records(n):
+            resource = {"resourceType": 2, "resourceName": topic, "configurationKeys": ["retention.ms"]}
+            result = self.admin.call("DescribeConfigs", 4, {"resources": [resource]}, n)["results"][0]
+            return result["configs"][0]["value"] == "-1"
+
+        self.quorate(0, f"configs --topic {topic} --set retention.ms=1")
+        wait_until(lambda: all(map(has_expired, ids)), WAIT_SECONDS, f"expiry of {topic}")
+        self.quorate(0, f"configs --topic {topic} --set retention.ms=-1")
+        wait_until(lambda: all(map(keeps_records, ids)), WAIT_SECONDS, "end of the retention")
+
+    def segment_sizes(self, topic, ids):
+        files = (file for n in ids for file in (self.brokers[n].log_dirs[0] / f"{topic}-0").glob("*.log"))
+        return [(file, file.stat().st_size) for file in files]
+
+    def fail_power(self, topic):
+        """Kills all brokers, so that the first one has led the topic last."""
+        for n in BROKERS[1:]:
+            self.brokers[n].server.kill()
+        self.admin.wait_for(topic, lambda state: state.isr == [LEADER], "end of the followers' sessions")
+        self.brokers[LEADER].server.kill()
+
+    def lose_last_batch(self, topic):
+        """The power fails after two batches, and only the first follower keeps the second batch."""
+        self.admin.create(topic, REPLICAS, 2)
+        self.produce(topic)
+        cuts = self.segment_sizes(topic, [LEADER, OTHER])
+        self.produce(topic)
+        self.fail_power(topic)
+        for file, size in cuts:
+            os.truncate(file, size)
+
+    def check_ends(self, expected):
+        """Waits until the cluster has recovered, checks the end of each replica, and deletes the topics."""
+        for topic, end in expected.items():
+            state = self.admin.wait_for(topic, lambda state: state.isr == sorted(state.replicas), f"ISR of {topic}")
+            ends = [self.log_end(topic, n) for n in state.replicas]
+            check(set(ends) == {end}, f"the logs of {topic} end at {ends} instead of {end}")
+            self.admin.delete(topic)
+        self.wait_until_healthy()
+        return "no record is lost"
 
     def crash_and_cut(self):
         producer = self.start_load()
@@ -131,7 +315,7 @@ class PowerFailuresSuite:
         # The logs of a partition are prefixes of each other. One of the longest stays whole.
         longest = {}
         for index in range(PARTITIONS):
-            turn = index % len(BROKERS)
+            turn = index % len(REPLICAS)
             files = self.segments(index)
             kept = max(files[turn:] + files[:turn], key=lambda file: file.stat().st_size)
             longest[index] = kept.read_bytes()
@@ -146,16 +330,17 @@ class PowerFailuresSuite:
         return result
 
     def restart(self):
-        """Starts all brokers, and measures from the last unfencing to the last election."""
+        """Starts all brokers, and measures until the last election."""
+        started = time.monotonic()
         self.start_brokers(*BROKERS, waits=False)
         wait_until(lambda: "is fenced" in self.health()[1] or self.offline_count() > 0, WAIT_SECONDS, "outage")
         wait_until(lambda: "fenced" not in self.health()[1], WAIT_SECONDS, "unfencing of all brokers")
         began = time.monotonic()
         wait_until(lambda: self.offline_count() == 0, WAIT_SECONDS, "leaders for all partitions")
-        seconds = time.monotonic() - began
+        ended = time.monotonic()
 
         self.wait_until_healthy()
-        return f"all partitions have leaders {seconds:.1f} s after the last unfencing"
+        return f"all partitions have leaders after {ended - started:.1f} s, {ended - began:.1f} s after the last unfencing"
 
     def leave_first_broker_down(self):
         """The first broker leaves the ISRs, and then the other two crash and return."""
@@ -183,7 +368,8 @@ class PowerFailuresSuite:
         return producer
 
     def segments(self, index):
-        return [broker.log_dirs[0] / f"{TOPIC}-{index}" / f"{0:020}.log" for broker in self.brokers.values()]
+        files = (broker.log_dirs[0] / f"{TOPIC}-{index}" / f"{0:020}.log" for broker in self.brokers.values())
+        return [file for file in files if file.exists()]
 
     def start_brokers(self, *ids, waits=True):
         for n in ids:
@@ -207,6 +393,7 @@ class PowerFailuresSuite:
     def quorate(self, expected_code, command):
         code, out = self.run_quorate(command)
         check(code == expected_code, f"{command} ended with {code}: {out[-2000:]}")
+        return out
 
     def health(self):
         # The certificates of a test expire soon, which is no problem here.
