@@ -20,6 +20,7 @@ from .security import PLAIN
 
 LEADER, BEHIND, COMPLETE = REPLICAS = [4, 5, 6]
 RECORDS = 20
+ELECT = f"topics elect --give-up {LEADER}"
 
 # A broker can be formatted and started again within one session.
 SESSION_SECONDS = 20
@@ -185,7 +186,7 @@ class LostDisksSuite:
 
         out = self.quorate(1, "topics elect --execute", "As a last resort")
         options = re.findall(r"^    quorate topics elect (unread --partition 0 .*) --execute ", out, re.MULTILINE)
-        check(options == [f"unread --partition 0 --winner {COMPLETE}"], out)
+        check(len(options) == 1 and f"elects broker {COMPLETE}" in out, out)
         self.quorate(0, f"topics elect {options[0]} --execute")
         self.start_brokers(BEHIND)
         self.admin.wait_for("unread", lambda state: state.isr == REPLICAS, "full ISR")
@@ -200,9 +201,9 @@ class LostDisksSuite:
         self.tool("kafka-topics", "--create", "--topic", "others", *options)
         self.lose_disk("many", 1)
         self.start_brokers(LEADER, COMPLETE)
-        wait_until(lambda: "settles all" in self.run_quorate("topics elect")[1], 30, "advice of topics elect")
+        wait_until(lambda: "settles all" in self.run_quorate(ELECT)[1], 30, "advice of topics elect")
 
-        out = self.quorate(1, "topics elect", f"--give-up {BEHIND} --execute")
+        out = self.quorate(1, ELECT, f"--give-up {LEADER},{BEHIND} --execute")
         code, elected = procs.run([str(self.context.quorate), *shlex.split(out.splitlines()[-1])[1:]], seconds=90)
         check(code == 0, elected)
 
@@ -230,7 +231,7 @@ class LostDisksSuite:
 
         self.start_brokers(*REPLICAS)
         self.wait_for_advice()
-        self.quorate(0, "topics elect --execute", f"broker {BEHIND} wins, and has all")
+        self.quorate(0, f"{ELECT} --execute", f"broker {BEHIND} wins, and has all")
         first = min((self.log_dir("rescued", BEHIND) / "rescued-0").glob("*.log"))
         check(int(first.stem) == 0 < int(kept[0].stem), f"the logs start with {first} and {kept[0]}")
         return self.check_logs("rescued", RECORDS)
@@ -246,7 +247,7 @@ class LostDisksSuite:
         self.start_brokers(*REPLICAS)
         self.wait_for_advice()
 
-        elect = f"topics elect --execute --command-config {self.login('operator')}"
+        elect = f"{ELECT} --execute --command-config {self.login('operator')}"
         self.quorate(1, elect, "CLUSTER_AUTHORIZATION_FAILED", self.secure_address)
         self.quorate(0, "acls add --principal User:operator --operation Alter --cluster")
         self.quorate(0, "acls add --principal User:reader --operation Read --topic diverged")
@@ -273,9 +274,9 @@ class LostDisksSuite:
             self.start_brokers(*REPLICAS)
             self.wait_for_advice()
 
-            self.quorate(0, "topics elect --execute", f"broker {COMPLETE} wins, and has all that the others have")
+            self.quorate(0, f"{ELECT} --execute", f"broker {COMPLETE} wins, and has all that the others have")
             self.check_logs(topic, 2 * RECORDS + 1)
-        return "the copy wins without an option"
+        return "the copy wins without --accept-loss"
 
     @step("a partition whose brokers are all unregistered comes back empty", needs=["start"])
     def emptied(self):
@@ -450,9 +451,10 @@ class LostDisksSuite:
             return self.check_logs(topic, 0)
 
         command = self.wait_for_advice()
-        for arguments, expected in [([], 1), (["--execute"], 0), (["--execute"], 0)]:
-            code, out = procs.run([str(self.context.quorate), *command, *arguments])
-            check(code == expected, out)
+        give_up = f"--give-up {LEADER} --execute"
+        for arguments, expected in [("", 1), ("--execute", 1), (give_up, 0), (give_up, 0)]:
+            code, out = procs.run([str(self.context.quorate), *command, *arguments.split()])
+            check(code == expected and (code == 0 or give_up in out), out)
         self.quorum.node.server.wait_for(f"unclean election of {topic}-0: broker {COMPLETE} leads", 10)
         self.admin.elect(topic, REPLICAS)
         return self.check_logs(topic, RECORDS)

@@ -178,10 +178,12 @@ class PowerFailuresSuite:
         self.leave_first_broker_down()
         self.wait_for_health("to compare the logs")
 
-        for program in (previous.quorate, self.context.quorate):
-            self.restart_controller(program)
-            wait_until(lambda: self.offline_count() == 0, WAIT_SECONDS, "leaders for all partitions")
-        self.start_brokers(BROKERS[0])
+        self.restart_controller(previous.quorate)
+        self.wait_for_health("to compare the logs")
+        self.start_brokers(LEADER)
+        self.wait_until_healthy()
+
+        self.restart_controller(self.context.quorate)
         self.wait_until_healthy()
 
     @step(
