@@ -9,7 +9,7 @@
 //! 4. **`--accept-loss` covers only the logs that were read.** The operator has seen what those
 //!    lose. Wrong credentials, a timeout or a slow start must not elect an empty log.
 //! 5. **No empty replica is offered while a running replica is unread.** The unread log may be the
-//!    only copy, and a tired operator takes the first option.
+//!    only copy, and a tired operator takes the first option. So may a log without epochs.
 //! 6. **Only the operator gives up a broker.** Even an unregistered broker may still have its disk,
 //!    and the only copy of acknowledged records. So may a broker whose old disk is missing.
 
@@ -108,7 +108,7 @@ impl ComparedPartition {
     /// Whether the command may advise the election of `replica` (rule 5).
     pub fn may_offer(&self, replica: &Replica) -> bool {
         let is_empty = replica.state.is_presumed_empty
-            || replica.log.as_ref().is_ok_and(|log| !log.has_entries());
+            || replica.log.as_ref().is_ok_and(|log| replica.state.start >= log.end().0);
         !is_empty || !self.replicas.iter().any(Replica::is_running_and_unread)
     }
 }
@@ -123,7 +123,13 @@ impl Replica {
     }
 
     fn is_running_and_unread(&self) -> bool {
-        (self.state.is_starting || self.state.can_lead) && self.log.is_err()
+        (self.state.is_starting || self.state.can_lead)
+            && (self.log.is_err() || self.has_records_without_epochs())
+    }
+
+    /// Such records count as expired, but the broker may also have lost only its file of epochs.
+    pub fn has_records_without_epochs(&self) -> bool {
+        self.log.as_ref().is_ok_and(|log| log.ends.is_empty() && self.state.start < log.end().0)
     }
 
     /// Whether the election of this replica is proven to erase nothing on `other`.
@@ -313,7 +319,7 @@ pub(super) mod tests {
     use quorate::types::LeaderEpoch;
 
     use self::State::{
-        Compacted, Down, Log, Rescued, Sick, Starting, Unread, UnreadNewDisk, Unregistered,
+        Compacted, Down, Log, Purged, Rescued, Sick, Starting, Unread, UnreadNewDisk, Unregistered,
     };
     use super::*;
 
@@ -325,6 +331,8 @@ pub(super) mod tests {
         Rescued(i64, &'a [(i32, i64)]),
         /// A copy of a compacted log on a new disk, with the start of its first epoch.
         Compacted(i64, &'a [(i32, i64)]),
+        /// Records up to this offset, without epochs.
+        Purged(i64),
         /// A log on a broker that wants the fence.
         Sick(i64, &'a [(i32, i64)]),
         Unread,
@@ -367,6 +375,7 @@ pub(super) mod tests {
                         .map(|&(epoch, end)| (LeaderEpoch(epoch), Offset(end)))
                         .collect(),
                 }),
+                Purged(end) => Ok(LogEpochs { start: Offset(end), ends: Vec::new() }),
                 _ => Err(String::new()),
             },
         });
@@ -404,6 +413,7 @@ pub(super) mod tests {
             ([EMPTY, NEWER, Log(15, &[(0, 15)])], Some((2, false))),
             ([EMPTY, LONG, Log(15, &[])], Some((2, true))),
             ([EMPTY, SHORT, Log(0, &many_epochs)], Some((3, false))),
+            ([Rescued(0, &[]), EMPTY, Purged(20)], Some((3, false))),
             // All segments were rescued, but the cleaner had removed the first epoch.
             ([Compacted(40, &[(2, 100)]), Log(0, &[(2, 90), (1, 40)]), EMPTY], Some((1, true))),
             ([Compacted(40, &[(2, 100)]), Log(0, &[(1, 40)]), EMPTY], Some((1, true))),
@@ -451,6 +461,7 @@ pub(super) mod tests {
             ([Rescued(15, &[(0, 30)]), Starting, Down], &[]),
             ([UnreadNewDisk, Unread, Unread], &["--winner 2", "--winner 3"]),
             ([UnreadNewDisk, Down, Down], &[]),
+            ([Rescued(0, &[]), Down, Purged(20)], &["--give-up 2 --accept-loss"]),
             ([EMPTY, Starting, SHORT], &["--give-up 2"]),
             ([Rescued(0, &[]), Down, Down], &["--give-up 2,3"]),
             ([Rescued(15, &[(0, 30)]), SHORT, LONG], &["--accept-loss", "--winner 3"]),

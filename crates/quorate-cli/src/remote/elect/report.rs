@@ -336,6 +336,9 @@ fn describe_loss(winner: &Replica, replica: &Replica) -> Option<String> {
     let (Ok(kept), Ok(log)) = (&winner.log, &replica.log) else {
         return Some("whatever only this replica has would be lost".to_owned());
     };
+    if replica.has_records_without_epochs() {
+        return Some("its records have no epochs, and may be lost unless they were deleted".into());
+    }
     if !log.has_entries() {
         return Some(format!(
             "it has no records, but its offsets below {} may be used again",

@@ -240,7 +240,7 @@ fn most_complete_log<'e, 'a>(
         (
             (!is_behind, is_kafkas_choice, extends_leader, log.last_entry()),
             is_strict.then_some((!replica.is_presumed_empty, !replica.is_unfinished_copy)),
-            is_proposal.then_some(Reverse(log.start)),
+            is_proposal.then_some((log.end(), Reverse(log.start))),
             !replica.is_marked,
         )
     };
