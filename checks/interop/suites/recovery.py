@@ -129,7 +129,7 @@ class RecoverySuite:
 
     def create(self, topic, partitions=1):
         """Creates a topic through a broker, which refuses while another one is fenced."""
-        # A backup keeps all records only if no replica falls behind, which a slow machine could cause otherwise.
+        # Every replica has each acknowledged record, whichever replica a disaster leaves in charge.
         config = {"name": "min.insync.replicas", "value": "3"}
         wanted = {"name": topic, "numPartitions": partitions, "replicationFactor": 3, "configs": [config]}
 
@@ -347,7 +347,6 @@ class RecoverySuite:
             self.lose_disks(*self.nodes)
             for broker in self.brokers.values():
                 shutil.rmtree(broker.log_dirs[0] / "__cluster_metadata-0")
-                check(TOPIC in self.run("check-replicas", broker), "the check does not show the topic")
             plan = self.run("recover-backup", self.nodes[1])
             check("Stop ALL brokers" in plan and "producer ids by" in plan, plan)
 

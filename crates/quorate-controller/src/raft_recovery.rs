@@ -1,5 +1,6 @@
 //! Starts a new cluster of [`RaftController`](crate::RaftController)s from the newest survivor.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::fmt;
 use std::time::Duration;
@@ -73,14 +74,18 @@ pub enum RecoveryError {
 /// owners, and the repair of replicas is switched off if the source had it on. A broker does not
 /// delete a replica that the recovered metadata lacks, but removes it as `Unknown`.
 ///
-/// With eligible leader replicas (ELR), each ISR becomes the ELR of its partition, so the first of
-/// its brokers that returns from a clean shutdown leads. Without that feature, a partition can end
-/// up waiting for a lost broker, until an operator elects another replica.
+/// A lost change may have removed a replica from an ISR. So a partition keeps its ISR only if the
+/// sources include all its brokers, or a majority of several voters. Any other partition with
+/// several replicas waits until all of them have reported their logs, and the highest epoch and end
+/// wins. If a broker is gone, or its storage reports no logs, an operator must elect a replica with
+/// ElectReplicas or ElectLeaders.
+///
+/// With eligible leader replicas (ELR), each ISR that is kept becomes the ELR of its partition, so
+/// the first of its brokers that returns from a clean shutdown leads. Without that feature, a
+/// partition can end up waiting for a lost broker, until an operator elects another replica.
 ///
 /// **The changes that only the lost nodes had are gone:**
 ///
-/// - If a replica left an ISR in such a change, it can be elected again, which loses the data that
-///   was acknowledged without it.
 /// - After a lost reassignment or a lost topic, a broker removes replicas as
 ///   `RemovalReason::Unknown`. Keep their data, which may be the only copy.
 /// - A manager's tables are rolled back too, so a counter in a table can issue the same value
@@ -104,20 +109,27 @@ pub fn recover_cluster(
         |error| RecoveryError::Metadata { identity: Box::new(source.identity.clone()), error };
     let image = read_image(&mut survivors).map_err(unusable)?;
 
+    // A storage without records has replaced the one that matters.
+    let logs = survivors.logs().iter().filter(|log| log.end.offset > Offset::ZERO);
+    let nodes: BTreeSet<NodeId> = logs.clone().map(|log| log.identity.node_id).collect();
+
+    // A majority has every acknowledged change. But the storage of an only voter may be a backup.
+    let voters = logs.filter(|log| source.voters.contains(log.identity.replica_key()));
+    let voters: BTreeSet<NodeId> = voters.map(|log| log.identity.node_id).collect();
+    let is_complete = voters.len() >= source.voters.majority().max(2);
+    let is_covered = |node: &NodeId| is_complete || nodes.contains(node);
+
     let point =
         RecoveryPoint { start: survivors.start(), source: source.end, ..Default::default() };
-    let snapshot = recovered_snapshot(&image, &point, now).map_err(unusable)?;
+    let snapshot = recovered_snapshot(&image, &point, is_covered, now).map_err(unusable)?;
     let identity = StoredRaft::recover(target, config, &survivors, &snapshot, rng)
         .map_err(RecoveryError::Target)?;
 
-    // A storage without records has replaced the one that matters.
-    let logs = survivors.logs().iter().filter(|log| log.end.offset > Offset::ZERO);
-    let has_source = |id| logs.clone().any(|log| log.identity.node_id == id);
     let brokers = image.brokers().map(|broker| broker.id);
     Ok(RecoveryReport {
         identity,
         source,
-        missing_brokers: brokers.filter(|id| !has_source(*id)).collect(),
+        missing_brokers: brokers.filter(|id| !nodes.contains(id)).collect(),
         repair_delay: image.balancer_settings().replace_after,
     })
 }
@@ -146,15 +158,18 @@ fn read_image(survivors: &mut Survivors<'_, impl RaftStorage>) -> Result<Metadat
     Ok(image.clone())
 }
 
+/// A node `is_covered` if it has acted on no record that `source` lacks.
 fn recovered_snapshot(
     source: &MetadataImage,
     point: &RecoveryPoint,
+    is_covered: impl Fn(&NodeId) -> bool,
     now: WallTime,
 ) -> Result<Vec<u8>, Cause> {
     let mut recovery = ImageRecovery::begin(source, point)?;
     if source.features().is_elr_enabled() {
         fence_all_brokers(source, &mut recovery)?;
     }
+    recovery.forget_isrs(|_, partition| !partition.replicas.iter().all(&is_covered))?;
 
     let state = &recovery.finish()?;
     Ok(encode_snapshot(&StateSnapshot { state, end: point.start, last_append_time: now })?)
@@ -199,7 +214,8 @@ impl fmt::Display for RecoveryReport {
             write!(
                 f,
                 "\nThe storage of broker {id} is missing, and may be newer. If it still exists, \
-                 start no node, and recover again with that storage too, into another empty storage."
+                 start no node, and recover again with that storage too, into another empty storage. \
+                 Otherwise its partitions may wait until you elect another replica."
             )?;
         }
         if let Some(delay) = self.repair_delay {

@@ -22,8 +22,8 @@ use quorate_protocol::records::{
     FeatureLevelRecord, MetadataRecord, PartitionRecord, RegisterBrokerRecord, RemoveTopicRecord,
     TopicRecord, VersionedRecord,
 };
-use quorate_storage::{LogFiles, LogSource, RecoveredVote, StorageError};
-use quorate_types::{NodeId, Offset, RecoveryPoint, TopicId, VoterSet};
+use quorate_storage::{LogFiles, LogSource, RecoveredVote, RepairNote, StorageError};
+use quorate_types::{NodeId, Offset, RecoveryPoint, ReplicaKey, TopicId, VoterSet};
 
 use crate::codec::KafkaCodec;
 
@@ -46,11 +46,19 @@ pub fn summarize_source(
         VoterSet::of_ids(ids.into_iter().map(|id| id.0))
     });
 
+    // A torn write looks the same as an acknowledged batch in which a bit has flipped.
+    let may_lack_tail = log.state().notes.iter().any(|note| {
+        use RepairNote::{ClearedLog, LostTail, NoSegments, TornTail};
+        matches!(note, TornTail { .. } | LostTail { .. } | ClearedLog { .. } | NoSegments { .. })
+    });
+
     let summary = SourceSummary {
         end: log.end(),
         quorum_epoch: log.highest_epoch(),
         is_backup: log.backup().is_some(),
-        voters: voters.ids().collect(),
+        voters: voters.clone(),
+        owner: log.owner().filter(|_| log.end().offset > Offset::ZERO),
+        may_lack_tail,
         recoveries: earlier_recoveries(&LogFiles::list(log.vfs(), log.dir())?),
     };
     Ok((summary, voters))
@@ -98,7 +106,32 @@ fn recover_image(
         recovery.wait_for_leases(replaced)?;
         recovery.switch_off_repair(replaced)?;
     }
+
+    // A leader acts only on the records that it has fetched. So a lost change of a partition has
+    // had no effect if no replica has a newer log.
+    if !plan.is_complete {
+        let covered = covered_brokers(plan, recovery.image());
+        recovery.forget_isrs(|id, partition| {
+            let mut versions = [source]
+                .into_iter()
+                .chain(replaced)
+                .filter_map(|image| image.topics().partition(id));
+            !partition.replicas.iter().all(|node| covered.contains(node))
+                || versions.any(|version| version.has_unknown_isr())
+        })?;
+    }
     recovery.finish()
+}
+
+/// The brokers that have fetched no record which the recovery lacks.
+fn covered_brokers(plan: &LogContinuation, image: &MetadataImage) -> BTreeSet<NodeId> {
+    // A data node may have the id of a controller, but has a directory of its own.
+    let is_broker = |owner: &&ReplicaKey| {
+        let broker = image.broker(owner.id).zip(owner.directory);
+        !plan.point.old_voters.contains(&owner.id)
+            || broker.is_some_and(|(broker, directory)| broker.directories.contains(&directory))
+    };
+    plan.covered.iter().filter(is_broker).map(|owner| owner.id).collect()
 }
 
 /// Raises the program level in the metadata of a source. The lost records may have finalized a
@@ -415,7 +448,10 @@ fn merge_partition(
         let isr = kept.isr.to_vec();
         let elr = kept.elr.to_vec();
         let leader = kept.leader;
-        return MergedPartition { has_replaced_replicas, isr, elr, leader, is_conflict: true };
+
+        // An unknown ISR stays unknown, so the next election compares the logs.
+        let is_conflict = !own.has_unknown_isr() && !replaced.has_unknown_isr();
+        return MergedPartition { has_replaced_replicas, isr, elr, leader, is_conflict };
     }
 
     // A larger ISR may let the high watermark advance, and leave the ELR behind.

@@ -14,23 +14,27 @@
 //!
 //! A recovery also revokes all shards and the registrations of workers, and no shard opens for one
 //! session timeout. A lost record may have granted a shard to a worker whose lease is still valid.
+//!
+//! The lost records may also have changed ISRs and leaders. A recovery then
+//! [forgets](ImageRecovery::forget_isrs) them, so that the next election compares all logs.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_engine::ReplicatedState;
 use quorate_protocol::records::{
-    ConfigRecord, MetadataRecord, ProducerIdsRecord, UnregisterBrokerRecord, VersionedRecord,
+    ConfigRecord, MetadataRecord, PartitionChangeRecord, ProducerIdsRecord, UnregisterBrokerRecord,
+    VersionedRecord,
 };
 use quorate_types::__private::RecoveryMargins;
-use quorate_types::{Offset, RecoveryPoint};
+use quorate_types::{NodeId, Offset, RecoveryPoint};
 
 use crate::balancing::{DEAD_CONFIG, REPLACE_AFTER_CONFIG};
 use crate::shards::ShardPhase;
 use crate::shards::table_records::recovery_lease_wait_record;
 use crate::{
-    ConfigKind, InvalidRecord, MetadataImage, MetadataStateMachine, PartitionId, SnapshotRecords,
-    UnwritableMetadataError,
+    ConfigKind, InvalidRecord, LeaderRecovery, MetadataImage, MetadataStateMachine, Partition,
+    PartitionId, SnapshotRecords, UnwritableMetadataError,
 };
 
 /// Why the metadata of a source cannot be recovered.
@@ -95,6 +99,36 @@ impl ImageRecovery {
         // An image keeps neither the version nor the offset of a record when it is written.
         let record = VersionedRecord { version: 0, data: record.into() };
         Ok(MetadataStateMachine::apply(&mut self.image, &record, Offset::ZERO)?)
+    }
+
+    /// Gives an [unknown ISR](Partition::has_unknown_isr) to each partition that `may_be_stale`.
+    /// Otherwise a replica that has fallen behind in the lost records could lead, and erase the
+    /// newer logs.
+    ///
+    /// A partition with one replica has no other log, so it keeps its leader.
+    pub fn forget_isrs(
+        &mut self,
+        may_be_stale: impl Fn(PartitionId, &Partition) -> bool,
+    ) -> Result<(), ImageRecoveryError> {
+        let image = self.image.clone();
+        for topic in image.topics().iter().filter(|topic| !topic.is_single_owner()) {
+            for (index, partition) in topic.partitions() {
+                let id = PartitionId::new(topic.id(), index);
+                if partition.replicas.len() > 1 && may_be_stale(id, &partition) {
+                    self.apply(PartitionChangeRecord {
+                        topic_id: id.topic.0,
+                        partition_id: index,
+                        leader: NodeId::to_wire(None),
+                        leader_recovery_state: LeaderRecovery::Recovering.to_wire(),
+                        isr: Some(Vec::new()),
+                        eligible_leader_replicas: Some(Vec::new()),
+                        last_known_elr: Some(Vec::new()),
+                        ..Default::default()
+                    })?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Makes the next producer id exceed that of `other` by at least `margin`.

@@ -25,12 +25,8 @@ WARNING: the cluster goes back to the time of the backup.
   If that is damaged or older, move it away before the broker starts.
 - Newer topics stay on the disks of Kafka's brokers, in directories that end with -stray. A broker built on
   quorate's library tells its storage to set them aside.
-- Leaders, ISRs, assignments, configurations, tables, ACLs and credentials are those of the backup. Permissions and
-  passwords that were revoked since are valid again.
-- A replica that has fallen behind since can become the leader, and the others then discard the records that
-  it lacks. Before the brokers start, compare each partition's offset in their replication-offset-checkpoint
-  files with its ISR in `quorate snapshot show --json BACKUP`. Start a broker that is behind last, when
-  others lead its partitions.";
+- Assignments, configurations, tables, ACLs and credentials are those of the backup. Permissions and passwords
+  that were revoked since are valid again.";
 
 const COMBINED_NODES_WARNING: &str = "\
 WARNING: old voters are also brokers, so their log directories hold partitions. Do not move or delete those
@@ -201,7 +197,7 @@ pub fn repair_text(plan: &RecoveryPlan, controller: &ControllerSettings) -> Opti
 /// What to do after the directories are written.
 pub fn next_steps_text(config: Option<&Path>, plan: &RecoveryPlan, has_manager: bool) -> String {
     let brokers = if plan.point().is_from_backup {
-        "Check the replicas as described above, and start the brokers. None may still be running."
+        "Start all brokers, in any order. None may still be running."
     } else {
         "Running brokers go on. If the controller logs that one has a newer log, recover again with its directory."
     };
@@ -291,7 +287,11 @@ fn missing_text(plan: &RecoveryPlan) -> String {
         if !coverage.absent_brokers.is_empty() {
             let ids =
                 Vec::from_iter(coverage.absent_brokers.iter().map(NodeId::to_string)).join(", ");
-            lines.push(format!("These brokers are no sources, and may have a newer log: {ids}."));
+            lines.push(format!(
+                "These brokers are no sources, and may have a newer log: {ids}.\n\
+                 The ISRs of their partitions may be outdated, so each of those partitions waits for all its replicas, and\n\
+                 the newest log leads. If a broker is gone for good, run `quorate topics elect --give-up ID` afterwards."
+            ));
         }
     }
 

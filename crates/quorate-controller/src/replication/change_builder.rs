@@ -290,6 +290,8 @@ impl<'a> PartitionChangeBuilder<'a> {
                 && winner.proof.may_lose_records()
             {
                 record.leader_recovery_state = LeaderRecovery::Recovering.to_wire();
+            } else if self.partition.has_unknown_isr() && !winner.proof.may_lose_records() {
+                record.leader_recovery_state = LeaderRecovery::Recovered.to_wire();
             }
         } else if self.target_elr.contains(&leader) {
             self.target_isr = NodeList::from([leader]);

@@ -51,6 +51,9 @@ pub fn explain_missing_leader(
     let wait = decide(&evidence, RecoveryMode::Automatic).err()?;
     let mut reason = format!("{} ({})", wait.as_predicate(), describe_replicas(&evidence));
 
+    if evidence.has_unknown_isr {
+        reason += "; its ISR is unknown, as after a recovery of the controllers";
+    }
     let lost = replicas_to_give_up(&evidence, &wait);
     if !lost.is_empty() && evidence.replicas.iter().any(ReplicaEvidence::is_available) {
         let ids: Vec<String> = lost.iter().map(NodeId::to_string).collect();

@@ -203,6 +203,7 @@ fn describe_evidence(image: &MetadataImage, evidence: &Evidence<'_>) -> OfflineP
     OfflinePartition {
         last_leader_id: NodeId::to_wire(evidence.last_leader().map(|leader| leader.id)),
         replicas: evidence.replicas.iter().map(describe_replica).collect(),
+        has_unknown_isr: evidence.has_unknown_isr,
         reason: wait.map(|reason| reason.as_predicate()).unwrap_or_default(),
         ..Default::default()
     }

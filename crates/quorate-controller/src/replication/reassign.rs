@@ -2,7 +2,7 @@
 //!
 //! During a reassignment, a partition has the target replicas and the replicas that are being
 //! removed. The reassignment completes when the added replicas are in the ISR, which may be at
-//! once. If it lowers the replication factor, all targets must be in the ISR. Neither its completion
+//! once. If it lowers the replication factor, all targets must be in the ISR. Neither its end
 //! nor its cancellation reduces the replicas with all committed records below the minimum ISR.
 
 use std::collections::BTreeMap;

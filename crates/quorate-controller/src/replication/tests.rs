@@ -258,7 +258,7 @@ fn a_partition_change_follows_the_election_rules_and_records_only_what_differs()
         // A leader from the ELR completes a reassignment, but an unclean leader must recover first.
         ("replicas=19 removing=9 elr=19", "", "leader=1 isr=1 elr= replicas=1 removing= dirs"),
         ("replicas=19 removing=9", "unclean", "leader=1 isr=1 recovering"),
-        ("replicas=19 recovering", "unclean recovered", "leader=1 isr=1"),
+        ("replicas=19 isr=9 recovering", "unclean recovered", "leader=1 isr=1"),
         ("replicas=1 isr=1 empty=1", "no-elr", "leader=1 isr=1 dirs recovering"),
         // No replica is elected while a better replica may return.
         ("replicas=19 elr=9 last=1", "", ""),

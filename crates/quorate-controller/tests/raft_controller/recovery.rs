@@ -120,8 +120,8 @@ fn a_recovery_forgets_the_deaths_of_brokers() {
 }
 
 /// Three brokers with one partition, of which all are in sync when the cluster is recovered.
-/// Returns the new active controller.
-fn recover_with_three_replicas(cluster: &mut Cluster, min_isr: usize) -> NodeId {
+/// The sources are the storages of these nodes. Returns the new active controller.
+fn recover_with_three_replicas(cluster: &mut Cluster, min_isr: usize, sources: &[i32]) -> NodeId {
     let active = start(cluster);
     (11..=13).for_each(|id| add_broker(cluster, active, id));
     let name = "min.insync.replicas".into();
@@ -138,8 +138,20 @@ fn recover_with_three_replicas(cluster: &mut Cluster, min_isr: usize) -> NodeId 
     };
     let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
     assert_eq!(error_codes(call(cluster, active, request)), []);
+    run_for(cluster, 1).unwrap();
 
-    cluster.recover(&mut [disk(cluster, active)]).unwrap();
+    let first = disk(cluster, active).read_batch(Offset::ZERO).unwrap().unwrap();
+    let source = |&id: &i32| {
+        if id < 11 {
+            return disk(cluster, NodeId(id));
+        }
+        let mut disk = Disk::default();
+        StoredRaft::join(&mut disk, &cluster.id, NodeId(id), &mut Rng::new(1)).unwrap();
+        disk.append(std::slice::from_ref(&first)).unwrap();
+        disk
+    };
+    let mut sources: Vec<Disk> = sources.iter().map(source).collect();
+    cluster.recover(&mut sources).unwrap();
     start(cluster)
 }
 
@@ -164,12 +176,28 @@ fn restart_broker(cluster: &mut Cluster, active: NodeId, id: i32, has_stopped_cl
 }
 
 #[test]
+fn an_isr_counts_only_with_all_its_brokers_or_a_majority_among_the_sources() {
+    for (sources, leader) in [
+        (&[1][..], None),
+        (&[1, 1], None),
+        (&[1, 12, 13], None),
+        (&[1, 11, 12, 13], Some(NodeId(13))),
+        (&[1, 2], Some(NodeId(13))),
+    ] {
+        let mut cluster = Cluster::format(1);
+        let active = recover_with_three_replicas(&mut cluster, 2, sources);
+        restart_broker(&mut cluster, active, 13, true);
+        assert_eq!(only_partition(&cluster).leader, leader, "{sources:?}");
+    }
+}
+
+#[test]
 fn a_broker_that_has_stopped_cleanly_leads_whichever_other_broker_is_lost_or_has_crashed() {
     for min_isr in 1..=3 {
         for (clean, other) in [(11, 13), (12, 13), (13, 11), (12, 11)] {
             for has_crashed in [false, true] {
                 let mut cluster = Cluster::format(1);
-                let active = recover_with_three_replicas(&mut cluster, min_isr);
+                let active = recover_with_three_replicas(&mut cluster, min_isr, &[1, 11, 12, 13]);
                 let case = format!("minimum ISR {min_isr}, broker {other} crashed: {has_crashed}");
 
                 run_for(&mut cluster, 20).unwrap();
@@ -191,7 +219,7 @@ fn a_broker_that_has_stopped_cleanly_leads_whichever_other_broker_is_lost_or_has
 fn no_broker_leads_without_the_entries_that_the_first_one_to_return_has_committed() {
     for min_isr in 1..=2 {
         let mut cluster = Cluster::format(1);
-        let active = recover_with_three_replicas(&mut cluster, min_isr);
+        let active = recover_with_three_replicas(&mut cluster, min_isr, &[1, 11, 12, 13]);
         let mut committed = vec!["before the recovery"];
         let mut logs = BTreeMap::from([11, 12, 13].map(|id| (NodeId(id), committed.clone())));
 

@@ -7,10 +7,12 @@ use quorate_controller::__private::bootstrap_records;
 use quorate_controller::{
     ControllerCommand, ControllerConfig, Plugins, QuorumController, RequestContext,
 };
-use quorate_engine::{CommandError, CommandId, EngineConfig, SingleNode};
+use quorate_engine::{CommandError, CommandId, EngineConfig, Log, SingleNode};
+use quorate_metadata::__private::ImageRecovery;
 use quorate_metadata::authorizer::Principal;
 use quorate_metadata::{
     BrokerRegistration, Features, MetadataImage, MetadataVersion, NodeList, Partition,
+    SnapshotRecords,
 };
 use quorate_protocol::messages::alter_configs::AlterConfigsRequest;
 use quorate_protocol::messages::broker_registration::{Feature, Listener};
@@ -33,7 +35,7 @@ use quorate_protocol::messages::{
     UnregisterBrokerResponse,
 };
 use quorate_protocol::records::{MetadataRecord, VersionedRecord};
-use quorate_types::{ErrorCode, MonoTime, NodeId, Offset, TopicId, Uuid};
+use quorate_types::{ErrorCode, MonoTime, NodeId, Offset, RecoveryPoint, TopicId, Uuid};
 
 /// The id of every cluster here.
 pub const CLUSTER_ID: &str = "stories";
@@ -137,6 +139,19 @@ impl TestController {
         let mut cluster = TestController::at_metadata_version(25);
         cluster.start_brokers(brokers);
         cluster
+    }
+
+    /// Changes the partitions as a recovery does whose sources include no broker. Call `fail_over`
+    /// or `fail_over_to` next.
+    pub fn forget_isrs(&mut self) {
+        let mut recovery = ImageRecovery::begin(self.image(), &RecoveryPoint::default()).unwrap();
+        recovery.forget_isrs(|_, _| true).unwrap();
+        let records = SnapshotRecords::new(recovery.image().clone()).unwrap().flatten();
+        let partitions: Vec<_> =
+            records.filter(|record| matches!(record.data, MetadataRecord::Partition(_))).collect();
+
+        let log = self.node.log_mut();
+        log.append(log.epoch(), log.end(), &[&partitions]).unwrap();
     }
 
     /// Registers and unfences brokers 1 to `brokers`.

@@ -6,12 +6,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_controller::__private::{
-    LogEpochs, LogRead, explain_missing_leader, unreadable_brokers, with_log_reader,
+    LogEpochs, LogRead, bootstrap_records, explain_missing_leader, unreadable_brokers,
+    with_log_reader,
 };
 use quorate_controller::QuorumController;
 use quorate_metadata::__private::safe_defaults_record;
 use quorate_metadata::authorizer::{AuthorizerConfig, Principal};
-use quorate_metadata::{AclOperation, AclPermission, PartitionId, PatternType, ResourceType};
+use quorate_metadata::{
+    AclOperation, AclPermission, MetadataVersion, PartitionId, PatternType, ResourceType,
+};
 use quorate_protocol::extensions::{BrokerSession, Extension};
 use quorate_protocol::messages::create_acls::AclCreation;
 use quorate_protocol::messages::{
@@ -52,8 +55,18 @@ impl Outage {
     }
 
     fn with(is_new_cluster: bool, min_isr: &str, partitions: usize) -> Outage {
+        Outage::at(MetadataVersion::DEFAULT, is_new_cluster, min_isr, partitions)
+    }
+
+    fn at(
+        version: MetadataVersion,
+        is_new_cluster: bool,
+        min_isr: &str,
+        partitions: usize,
+    ) -> Outage {
         let mut config = None;
         let mut cluster = TestController::with_config(|own| {
+            own.bootstrap_records = Some(bootstrap_records(version));
             let marker = is_new_cluster.then(safe_defaults_record);
             own.bootstrap_records.as_mut().unwrap().extend(marker);
             config = Some(own.clone());
@@ -205,6 +218,26 @@ fn only_the_last_leader_wins_with_a_log_without_epochs() {
     assert_eq!(leader_with([(10, &[]), (20, &[]), (10, &[])]), None);
     assert_eq!(leader_with([(0, &[]), (20, &[]), (0, &[])]), None);
     assert_eq!(leader_with([(0, SHORT), (20, &[]), (0, LONG)]), Some(3));
+}
+
+#[test]
+fn after_a_recovery_all_logs_are_read_and_the_highest_epoch_wins_also_without_elr() {
+    for version in [MetadataVersion::DEFAULT, MetadataVersion(25)] {
+        let mut outage = Outage::at(version, false, "2", 1);
+        outage.cluster.forget_isrs();
+        outage.cluster.node.fail_over();
+        outage.cluster.advance_time(10_000);
+
+        outage.start(1, Some(LONG));
+        outage.start(2, Some(SHORT));
+        outage.start(3, None);
+        outage.run(70);
+        assert!(outage.reason().contains("cannot read the log of broker 3"), "{version}");
+
+        outage.disks.lock().unwrap().logs.insert(3, BRANCH);
+        outage.run(11);
+        assert_eq!(outage.leader(), Some(3), "{version}");
+    }
 }
 
 #[test]

@@ -7,7 +7,7 @@ use quorate_controller::__private::explain_missing_leader;
 use quorate_controller::heartbeat::FenceReason;
 use quorate_metadata::balancing::REPLACE_AFTER_CONFIG;
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
-use quorate_metadata::{Features, PartitionId};
+use quorate_metadata::{Features, LeaderRecovery, PartitionId};
 use quorate_protocol::extensions::{EpochEndData, Extension, LogReport, LogReports};
 use quorate_protocol::messages::elect_replicas::ReplicaElection;
 use quorate_protocol::messages::update_features::FeatureUpdateKey;
@@ -83,6 +83,15 @@ impl Outage {
             is_durable: true,
             max_unsynced_entries: 0,
         }
+    }
+
+    /// The controllers were recovered without the brokers' directories.
+    fn after_recovery(has_elr: bool) -> Outage {
+        let mut outage = Outage::with(has_elr, "2");
+        outage.cluster.forget_isrs();
+        outage.cluster.node.fail_over();
+        outage.cluster.advance_time(10_000);
+        outage
     }
 
     /// Broker 4 was to replace broker 2 of `[2, 1]` when the partition went offline. The topic
@@ -1369,5 +1378,62 @@ fn a_new_disk_counts_as_down_unless_the_last_leaders_log_is_durable() {
             outage.start(2, LONG);
             assert_eq!(outage.leader(), Some(2));
         }
+    }
+}
+
+#[test]
+fn after_a_recovery_every_replica_is_awaited_and_the_highest_epoch_and_end_wins() {
+    // Broker 1 has led last in the recovered metadata. The last column is the alarm.
+    let newer = Reports(&[(1, 15), (0, 10)]);
+    for (logs, winner, may_have_lost) in [
+        ([SHORT, SHORT, LONG], 3, false),
+        ([SHORT, newer, EMPTY], 2, false),
+        ([LONG, SHORT, newer], 3, true),
+    ] {
+        for (order, has_elr) in ORDERS.into_iter().zip([true, false].into_iter().cycle()) {
+            let mut outage = Outage::after_recovery(has_elr);
+            for broker in order {
+                outage.run(70);
+                assert_eq!(outage.leader(), None, "{logs:?} {order:?}");
+                outage.start(broker, logs[broker as usize - 1]);
+            }
+
+            let partition = outage.cluster.partition("t", 0);
+            let has_alarm = partition.leader_recovery == LeaderRecovery::Recovering;
+            assert_eq!((outage.leader(), has_alarm), (Some(winner), may_have_lost), "{logs:?}");
+        }
+    }
+}
+
+#[test]
+fn after_a_recovery_only_an_operator_ends_the_wait_for_a_replica() {
+    let mut outage = Outage::after_recovery(true);
+    outage.start(1, SHORT);
+    outage.start(2, LONG);
+    outage.cluster.set_topic_config("t", "min.insync.replicas", "1");
+    outage.cluster.node.fail_over();
+    outage.run(70);
+    outage.assert_offline("--give-up 3");
+
+    assert_eq!(outage.cluster.unregister_broker(3), ErrorCode::None);
+    outage.run(70);
+    outage.assert_offline("--give-up 3");
+
+    outage.start_with_new_disk(3, EMPTY);
+    outage.run(70);
+    outage.assert_offline("--give-up 3");
+
+    assert_eq!(outage.elect(&outage.election_of(2)), ErrorCode::None);
+    assert_eq!(outage.cluster.partition("t", 0).leader_recovery, LeaderRecovery::Recovering);
+}
+
+#[test]
+fn after_a_recovery_logs_that_nobody_can_learn_need_an_operator() {
+    for (process, has_elr) in [(Stock, true), (Stock, false), (WithoutLog, true)] {
+        let mut outage = Outage::after_recovery(has_elr);
+        (1..=3).for_each(|broker| outage.start(broker, process));
+        outage.run(70);
+        outage.assert_offline("needs an operator");
+        assert_eq!(outage.force(), Some(1));
     }
 }

@@ -133,6 +133,37 @@ fn running_brokers_go_on_and_controllers_join_with_their_old_ids() {
 }
 
 #[test]
+fn an_isr_stays_unknown_through_a_second_recovery_without_a_conflict() {
+    let mut cluster = cluster_with_topic();
+    let Request::CreateTopics(mut request) = create_topics_request(&["pair"]) else {
+        unreachable!()
+    };
+    request.topics[0].replication_factor = 2;
+    cluster.call(cluster.active_controller().unwrap(), &request.into()).unwrap();
+    assert!(cluster.run_until(WAIT, |cluster| cluster.has_topic(broker(1), "pair")));
+    cluster.kill(broker(1));
+    create_topic(&mut cluster, "newer", &[broker(2)]);
+    kill_controllers(&mut cluster);
+    let has_unknown_isr = |cluster: &TestCluster, name| {
+        let topic = cluster.image(controller(1)).unwrap().topics().by_name(name).unwrap();
+        topic.partition(0).unwrap().has_unknown_isr()
+    };
+
+    recover_from(&mut cluster, &[broker(1)]);
+    create_topic(&mut cluster, "between", &[controller(1)]);
+    assert!(has_unknown_isr(&cluster, "pair"));
+    assert!(!has_unknown_isr(&cluster, "first"), "an only replica waits for nobody");
+
+    let [replaced, chosen] =
+        [controller(1), broker(2)].map(|id| cluster.image(id).unwrap().clone());
+    kill_controllers(&mut cluster);
+    let plan = recover_from(&mut cluster, &[controller(1), broker(1), broker(2)]);
+    assert_eq!(find_conflicts(&plan, &chosen, &replaced).partitions, [""; 0]);
+    create_topic(&mut cluster, "last", &[controller(1)]);
+    assert!(has_unknown_isr(&cluster, "pair"));
+}
+
+#[test]
 fn a_recovered_quorum_can_be_recovered_again() {
     let mut cluster = cluster_with_topic();
     for name in ["second", "third"] {

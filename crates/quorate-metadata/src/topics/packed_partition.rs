@@ -230,9 +230,15 @@ impl PackedPartition {
             before: before.leader(),
             after: self.leader(),
             epoch: LeaderEpoch(self.leader_epoch),
-            is_unclean: self.layout == PackedLayout::Recovering && before.layout != self.layout,
+            is_unclean: self.is_after_unclean_election() && !before.is_after_unclean_election(),
             is_from_elr: self.leader().is_some_and(|leader| before.is_in_elr(leader)),
         }
+    }
+
+    /// As [`Partition::is_after_unclean_election`].
+    fn is_after_unclean_election(&self) -> bool {
+        self.layout == PackedLayout::Recovering
+            && (self.isr != ReplicaPositions(0) || self.has_elr() || self.replicas().is_empty())
     }
 
     /// The indexed data of the partition. Not valid if it is stored out of line.

@@ -142,6 +142,21 @@ impl Partition {
         self.elr.contains(&broker)
     }
 
+    /// Whether nothing shows which replicas have the acknowledged records, because a recovery of
+    /// the controllers may have lost changes of the partition. That lasts until the next election.
+    ///
+    /// A recovery stores this as [`LeaderRecovery::Recovering`] with an empty ISR, ELR and last
+    /// known ELR. Older controllers and Kafka's find no replica to trust in that state either.
+    pub fn has_unknown_isr(&self) -> bool {
+        let is_empty = self.isr.is_empty() && self.elr.is_empty() && self.last_known_elr.is_empty();
+        self.leader_recovery == LeaderRecovery::Recovering && is_empty && !self.replicas.is_empty()
+    }
+
+    /// Whether the last leader was elected uncleanly, and has not recovered.
+    pub(super) fn is_after_unclean_election(&self) -> bool {
+        self.leader_recovery == LeaderRecovery::Recovering && !self.has_unknown_isr()
+    }
+
     /// Whether a reassignment is adding the replica on `node`, and that replica may still lack
     /// committed records, because it is in neither the ISR nor the ELR.
     pub fn is_unfinished_copy(&self, node: NodeId) -> bool {

@@ -7,7 +7,7 @@
 
 use quorate_types::{LeaderEpoch, NodeId, TopicId};
 
-use super::{LeaderRecovery, PackedPartition, Partition, PartitionId, Topic, TopicEntry, Topics};
+use super::{PackedPartition, Partition, PartitionId, Topic, TopicEntry, Topics};
 use crate::change::{Change, diff_maps};
 
 /// A partition whose leader has changed.
@@ -38,8 +38,7 @@ impl PartitionLeaderChange {
             before: before.leader,
             after: after.leader,
             epoch: after.leader_epoch,
-            is_unclean: after.leader_recovery == LeaderRecovery::Recovering
-                && before.leader_recovery != after.leader_recovery,
+            is_unclean: after.is_after_unclean_election() && !before.is_after_unclean_election(),
             is_from_elr: after.leader.is_some_and(|leader| before.is_in_elr(leader)),
         })
     }

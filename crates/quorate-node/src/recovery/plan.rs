@@ -14,7 +14,8 @@ use std::ops::RangeInclusive;
 use quorate_protocol::snapshot::SnapshotHeader;
 use quorate_types::__private::{RecoveryMargins, clock_epoch, recovery_start};
 use quorate_types::{
-    Epoch, KRaftVersion, NodeId, Offset, OffsetAndEpoch, RecoveryPoint, VoterSet, WallTime,
+    Epoch, KRaftVersion, NodeId, Offset, OffsetAndEpoch, RecoveryPoint, ReplicaKey, VoterSet,
+    WallTime,
 };
 
 use super::ContinuationError;
@@ -35,7 +36,11 @@ pub struct SourceSummary {
     /// Whether it is a backup, and not the directory of a node.
     pub is_backup: bool,
     /// The voters at the end of the log.
-    pub voters: Vec<NodeId>,
+    pub voters: VoterSet,
+    /// The node whose directory it is. An empty log has none, because it may be on a new disk.
+    pub owner: Option<ReplicaKey>,
+    /// Whether the end of the log is damaged or missing.
+    pub may_lack_tail: bool,
     /// The recoveries in the newest snapshot that lists any. Kafka's own snapshots list none.
     pub recoveries: Vec<RecoveryPoint>,
 }
@@ -62,6 +67,13 @@ pub struct LogContinuation {
     /// The recoveries that the `replaced` source has followed and the chosen source has not, the
     /// oldest first.
     pub replaced_points: Vec<RecoveryPoint>,
+    /// The indexes of the sources with records that an earlier recovery has missed, and that this
+    /// one lacks too.
+    pub missed: Vec<usize>,
+    /// Whether no acknowledged change is missing, unless the sources are old or cut copies.
+    pub is_complete: bool,
+    /// The owners of the sources that have fetched no record which this recovery lacks.
+    pub covered: Vec<ReplicaKey>,
     /// This recovery.
     pub point: RecoveryPoint,
     /// The margins over the chosen source, which follow from the `point`.
@@ -93,11 +105,11 @@ impl LogContinuation {
         let mut earlier_points = followed_points(sources, source.end).to_vec();
         earlier_points.drain(..earlier_points.len().saturating_sub(MAX_RECOVERIES - 1));
 
-        let mut old_voters: BTreeSet<NodeId> = source.voters.iter().copied().collect();
+        let mut old_voters: BTreeSet<NodeId> = source.voters.ids().collect();
         let mut replaced_points = Vec::new();
         let mut replaced_logs = Vec::new();
         if let Some(other) = replaced.map(|index| &sources[index]) {
-            old_voters.extend(&other.voters);
+            old_voters.extend(other.voters.ids());
             replaced_points = points_since_parting(sources, other.end, source.end).to_vec();
             replaced_logs = logs_within(&replaced_points, other.end);
             // Whether a log may be replaced is decided by the first recovery after its end, which
@@ -116,10 +128,26 @@ impl LogContinuation {
             old_voters: old_voters.into_iter().collect(),
             replaced_logs,
         };
+
+        let missed = missed_sources(sources, &point);
+        let is_covered = |index: &usize| !sources[*index].may_lack_tail && !missed.contains(index);
+        let covered: Vec<ReplicaKey> = (0..sources.len())
+            .filter(is_covered)
+            .filter_map(|index| sources[index].owner)
+            .collect();
+
+        // A majority has every acknowledged record, and two majorities overlap. Not so across a
+        // recovery.
+        let voters = covered.iter().filter(|owner| source.voters.contains(**owner));
+        let voters: BTreeSet<NodeId> = voters.map(|owner| owner.id).collect();
+        let has_majority = voters.len() >= source.voters.majority();
         Ok(LogContinuation {
             chosen,
             replaced,
             replaced_points,
+            is_complete: has_majority && replaced.is_none() && missed.is_empty(),
+            covered,
+            missed,
             margins: RecoveryMargins::of(&point),
             point,
             time: now,
@@ -180,6 +208,19 @@ fn choose_sources(
         return Ok((newest, Some(missed)));
     }
     Ok((missed, Some(newest)))
+}
+
+fn missed_sources(sources: &[SourceSummary], new_point: &RecoveryPoint) -> Vec<usize> {
+    let followed = followed_points(sources, new_point.source);
+    let is_missed = |index: &usize| {
+        let end = sources[*index].end;
+        let mut replaced =
+            followed.iter().chain([new_point]).flat_map(|point| &point.replaced_logs);
+        let next = followed.iter().find(|point| point.is_after(end));
+        next.is_some_and(|point| point.lacks_records_of(end))
+            && !replaced.any(|log| log.contains(&end))
+    };
+    (0..sources.len()).filter(is_missed).collect()
 }
 
 /// The recoveries that a log with that end has followed. A log without a list uses the list of the

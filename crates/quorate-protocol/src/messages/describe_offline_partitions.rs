@@ -64,6 +64,9 @@ pub struct OfflinePartition {
     /// if it is about to elect one.
     #[field(tag = 1)]
     pub reason: String,
+    /// Whether a recovery of the controllers has forgotten the ISR, so that the highest epoch wins.
+    #[field(tag = 2)]
+    pub has_unknown_isr: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use quorate_types::__private::recovery_start;
-use quorate_types::{Epoch, Offset, OffsetAndEpoch, WallTime};
+use quorate_types::{ControlRecord, Epoch, Offset, OffsetAndEpoch, VoterSet, WallTime};
 
 use super::snapshot::Snapshot;
 use super::stored_raft::{read_identity, read_snapshot, summarize_log};
@@ -74,6 +74,8 @@ pub struct SurvivingLog {
     pub identity: StorageIdentity,
     /// The end of the log and the epoch of its last record, whether that is committed or not.
     pub end: OffsetAndEpoch,
+    /// The voters at the end of the log.
+    pub voters: VoterSet,
 }
 
 /// Why [`Survivors::read`] has refused its sources.
@@ -202,7 +204,15 @@ fn read_source<S: RaftStorage>(
 
     let epoch = log.epochs.last().map_or(snapshot.id.epoch, |(epoch, _)| *epoch);
     let end = OffsetAndEpoch { offset: log.end, epoch };
-    Ok((SurvivingLog { identity, end }, snapshot, election.epoch))
+    let voters = log.control_records.into_iter().rev().find_map(|(_, record)| match record {
+        ControlRecord::Voters(voters) => Some(voters),
+        _ => None,
+    });
+    Ok((
+        SurvivingLog { identity, end, voters: voters.unwrap_or_default() },
+        snapshot,
+        election.epoch,
+    ))
 }
 
 impl<S> fmt::Debug for Survivors<'_, S> {

@@ -517,6 +517,7 @@ impl PartitionHistory {
             && (self.state.is_in_isr(leader) || self.state.is_in_elr(leader));
         if settings == DurabilitySettings::SAFE
             && !is_still_recovering
+            && !self.state.has_unknown_isr()
             && !self.is_election_forced
             && self.unclean_stops.union(&self.erased).count() <= 1
         {

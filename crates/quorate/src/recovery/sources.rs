@@ -7,8 +7,8 @@ use quorate_kafka_node::recovery::summarize_source;
 use quorate_metadata::directory::StoredMetadata;
 use quorate_node::recovery::SourceSummary;
 use quorate_storage::vfs::OsVfs;
-use quorate_storage::{LogFiles, LogSource, RepairNote, StorageError};
-use quorate_types::{Address, Endpoint, NodeId, Offset, ReplicaKey, VoterSet, WallTime};
+use quorate_storage::{LogFiles, LogSource, StorageError};
+use quorate_types::{Address, Endpoint, NodeId, Offset, VoterSet, WallTime};
 
 use quorate_types::__private::with_causes;
 
@@ -101,28 +101,6 @@ impl RecoverySource {
             .filter(|endpoint| !is_known || endpoint.name == listener)
             .map(|endpoint| Address::new(endpoint.host.clone(), endpoint.port))
             .collect()
-    }
-
-    /// Whether the end of the log is damaged or missing. A torn write looks the same as an
-    /// acknowledged batch in which a bit has flipped.
-    pub(super) fn may_lack_tail(&self) -> bool {
-        use RepairNote::{ClearedLog, LostTail, NoSegments, TornTail};
-
-        self.log.state().notes.iter().any(|note| {
-            matches!(
-                note,
-                TornTail { .. } | LostTail { .. } | ClearedLog { .. } | NoSegments { .. }
-            )
-        })
-    }
-
-    /// Whether this is the directory of that voter. An empty log may be that of a static voter with
-    /// a new disk.
-    pub(super) fn belongs_to(&self, voter: ReplicaKey) -> bool {
-        let owner = self.log.owner().filter(|_| self.log.end().offset > Offset::ZERO);
-        owner.is_some_and(|owner| {
-            owner.id == voter.id && voter.directory.is_none_or(|id| owner.directory == Some(id))
-        })
     }
 }
 

@@ -197,8 +197,13 @@ impl Choices {
         };
 
         // Rules 2 and 4.
-        let is_covered =
-            |other: &Replica| winner.contains(other) || (self.accept_loss && other.log.is_ok());
+        // After a recovery, the controller would drop the tail of an earlier epoch too.
+        let is_covered = |other: &Replica| {
+            winner.contains(other)
+                || (self.accept_loss && other.log.is_ok())
+                || (partition.state.has_unknown_isr
+                    && winner.evidence().supersedes(&other.evidence()))
+        };
         let mut kept = self.kept_replicas(partition);
         let is_accepted = self.winner.is_some()
             || kept.all(|other| is_covered(other) && !other.state.is_disk_missing);
@@ -495,6 +500,18 @@ pub(super) mod tests {
         let (offered, _) = Choices::default().alternatives(&partition).remove(0);
         assert_eq!(offered.to_string(), "--give-up 2");
         assert_eq!(offered.propose(&partition).outcome, Outcome::Accepted);
+    }
+
+    #[test]
+    fn with_an_unknown_isr_the_highest_epoch_wins_once_the_absent_broker_is_given_up() {
+        let mut partition = partition(0, [LONG, NEWER, Down]);
+        partition.state.has_unknown_isr = true;
+        partition.replicas[0].is_last_leader = false;
+
+        for (give_up, outcome) in [(vec![], Outcome::Unproven), (vec![3], Outcome::Accepted)] {
+            let proposal = Choices { give_up, ..Choices::default() }.propose(&partition);
+            assert_eq!((proposal.winner.map(Replica::id), proposal.outcome), (Some(2), outcome));
+        }
     }
 
     #[test]

@@ -34,6 +34,7 @@ pub(in crate::replication) fn collect_evidence<'a>(
         reported_logs: reports.iter().filter_map(|report| report.log.as_ref()).collect(),
         is_last_leader_next: has_elr && partition.isr.is_empty() && partition.elr.is_empty(),
         commits_need_follower: false,
+        has_unknown_isr: partition.has_unknown_isr(),
         has_elr,
         timeout,
     }

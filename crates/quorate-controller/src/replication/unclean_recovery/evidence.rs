@@ -20,6 +20,8 @@ pub struct Evidence<'a> {
     pub is_last_leader_next: bool,
     /// Whether the minimum ISR is above 1. Only the proof depends on it, not the winner.
     pub commits_need_follower: bool,
+    /// Whether a recovery of the controllers has forgotten the ISR, the ELR and the last leader.
+    pub has_unknown_isr: bool,
     /// Whether the feature ELR is on.
     pub has_elr: bool,
     /// How long an election waits for a replica that is down, if it may skip that replica.
@@ -160,6 +162,13 @@ impl<'a> ReplicaEvidence<'a> {
         }
     }
 
+    /// Whether this replica covers `other`, or has entries of a later epoch.
+    pub fn supersedes(&self, other: &ReplicaEvidence<'_>) -> bool {
+        let last_epoch = |replica: &ReplicaEvidence| Some(replica.epochs()?.last_entry()?.0);
+        let epochs = last_epoch(self).zip(last_epoch(other));
+        self.covers(other) || epochs.is_some_and(|(own, theirs)| own > theirs)
+    }
+
     /// Whether this replica has everything of `other`, and more.
     pub fn is_ahead_of(&self, other: &ReplicaEvidence<'_>) -> bool {
         self.covers(other) && !other.covers(self)
@@ -236,7 +245,7 @@ impl<'a> Evidence<'a> {
             && !self.may_have_lost_leaders_disk();
         self.ids(|replica| {
             let is_unread = replica.source == LogSource::Read && replica.log.is_none();
-            is_compared && is_unread && replica.is_available()
+            (is_compared || self.has_unknown_isr) && is_unread && replica.is_available()
         })
     }
 

@@ -11,6 +11,7 @@
 //! |---|---|---|
 //! | `Automatic` | complete replicas, and then all others (rules 2 and 3) | the logs have diverged, and the last leader cannot settle that (rule 4) |
 //! | `Automatic`, with stock brokers | the same, without a timeout | no log covers all others (rule 10) |
+//! | `Automatic` or `Forced`, with an unknown ISR | every replica, without a timeout | a log cannot be ranked (rule 11) |
 //! | `Forced`, `Requested` | running replicas, briefly (rule 5) | never |
 //! | `Proposal` | running replicas whose logs are unknown, unless they are given up | a later log contradicts a last leader with a new disk |
 //! | `Named` | nobody | never |
@@ -49,6 +50,10 @@
 //!     cover all others.** A tail does not count if the last leader's log has a later epoch, which
 //!     has replaced that tail. Only the last leader wins with a log that has expired and has no
 //!     epoch. This rule needs ELR, and replaces rules 3, 4, 7 and 8.
+//! 11. **After an incomplete recovery of the controllers, every replica is awaited on its old disk,
+//!     and the highest epoch and end wins.** Any replica may have led alone in the lost records.
+//!     This rule replaces all others unless an operator elects, also if the topic allows unclean
+//!     elections, because the recovery has taken the partition's leader away.
 //!
 //! The logs of stock brokers can diverge if a new leader dies within a heartbeat interval of its
 //! election. Such a partition waits for an operator.
@@ -83,7 +88,7 @@ pub enum RecoveryMode<'a> {
     Automatic,
     /// The topic has `unclean.leader.election.enable`.
     Forced,
-    /// An operator has requested an unclean election. As a last resort, it takes an unfinished copy.
+    /// An operator has requested an unclean election. Its last resort is an unfinished copy.
     Requested,
     /// An operator has chosen this replica.
     Named(NodeId),
@@ -143,6 +148,9 @@ fn choose(evidence: &Evidence, mode: RecoveryMode) -> Choice {
         }
         RecoveryMode::Proposal { .. } => {}
         _ if evidence.replicas.len() == 1 => return choose_without_logs(evidence, mode, true),
+        RecoveryMode::Automatic | RecoveryMode::Forced if evidence.has_unknown_isr => {
+            return choose_after_recovery(evidence);
+        }
         _ => {}
     }
 
@@ -172,6 +180,33 @@ fn choose(evidence: &Evidence, mode: RecoveryMode) -> Choice {
         }
         choice => choice,
     }
+}
+
+/// Rule 11.
+fn choose_after_recovery(evidence: &Evidence) -> Choice {
+    if evidence.replicas.iter().any(|replica| replica.source == LogSource::Unknown) {
+        return Err(WaitReason::UnknownLastLeader);
+    }
+
+    let best = most_complete_log(evidence, RecoveryMode::Automatic);
+    let awaited = evidence.ids(|replica| {
+        replica.candidate_log().is_none()
+            && !best.is_some_and(|best| is_contained_in(replica, best))
+    });
+    let Some(best) = best.filter(|_| awaited.is_empty()) else {
+        return Err(WaitReason::Logs { replicas: awaited, has_timeout: false });
+    };
+
+    let missing = evidence.ids(|replica| evidence.is_disk_missing(replica));
+    if !missing.is_empty() {
+        return Err(WaitReason::NewDisk(missing));
+    }
+
+    // A longer log without epochs may be the newest.
+    if !evidence.replicas.iter().all(|other| best.supersedes(other)) {
+        return Err(WaitReason::Diverged { may_be_new_disk: false });
+    }
+    Ok((best.id, ElectionReason::MostCompleteLog))
 }
 
 /// Whether rule 10 applies.
@@ -451,7 +486,10 @@ fn name_obstacle(evidence: &Evidence, reason: WaitReason) -> WaitReason {
 
 /// What the election of `winner` is known to keep.
 fn prove(evidence: &Evidence, winner: &ReplicaEvidence) -> Proof {
-    if has_complete_log(evidence, winner) {
+    // An unknown ISR has consisted of some of the replicas.
+    let is_kept = |replica: &ReplicaEvidence| replica.is_durable() && winner.covers(replica);
+    let has_all_logs = evidence.has_unknown_isr && evidence.replicas.iter().all(is_kept);
+    if has_all_logs || has_complete_log(evidence, winner) {
         return Proof::CompleteLog;
     }
 

@@ -8,6 +8,7 @@
 //! | `new`, `cut` | on a new disk, has lost files |
 //! | `down`, `sick`, `gone` | stopped, running but fenced, unregistered |
 //! | `cached`, `stock`, `mute` | it does not sync, is a stock broker, cannot describe its log |
+//! | `recovered` | the ISR is unknown |
 //! | `late` | the timeout has passed |
 
 use quorate_types::{LeaderEpoch, Offset};
@@ -71,6 +72,7 @@ fn with_evidence<T>(case: &str, use_evidence: impl FnOnce(&Evidence) -> T) -> T 
         replicas: replicas.collect(),
         reported_logs: logs.iter().flatten().collect(),
         is_last_leader_next: !case.contains("elr"),
+        has_unknown_isr: case.contains("recovered"),
         has_elr: true,
         timeout: DEFAULT_RECOVERY_TIMEOUT,
         ..Default::default()
@@ -202,4 +204,23 @@ fn beside_stock_brokers_the_winner_covers_every_log() {
         ("last 0:20 late | 0:20 stock | stock gone", "wait", "1!"),
         ("last new - stock | 0:20 stock | 0:20 stock", "operator", "2!"),
     ]);
+}
+
+#[test]
+fn after_a_recovery_every_replica_is_awaited_and_the_highest_epoch_and_end_wins() {
+    assert_table(&[
+        ("recovered 0:10 | 0:50 | 0:50", "2", "2"),
+        ("recovered 0:12 | 1:50,0:10 | 1:40,0:10", "2!", "2!"),
+        ("recovered 0:10 | 0:10 | copy 0:50", "3", "3"),
+        ("recovered 0:10 stock | 0:50 stock | 0:10", "2!", "2!"),
+        ("recovered 0:10 late | 0:50 | down", "wait", "wait"),
+        ("recovered 0:10 late | 0:50 | gone", "wait", "wait"),
+        ("recovered 0:10 late | 0:10 | new -", "operator", "operator"),
+        ("recovered new 0:10 | new 0:50 | new -", "2!", "2!"),
+        ("recovered 0:10 | 0:50 | sick 0:50", "2", "2"),
+        ("recovered 0:10 late | 0:10 | sick 0:50", "wait", "wait"),
+        ("recovered 0:10 stock | 50..- stock | 0:10 stock", "operator", "operator"),
+        ("recovered 0:10 | 0:10 | mute", "operator", "operator"),
+    ]);
+    assert_eq!(outcome("recovered 0:10 | 0:50 | down", RecoveryMode::Requested), "2!");
 }
