@@ -110,17 +110,17 @@ impl<R: Replication> DataSimulation<R> {
     }
 
     /// Other partitions must get their leaders without an operator.
-    pub(super) fn choose_between_diverged_logs(&mut self) -> CheckResult {
-        let diverged = self.invariants.diverged_partitions();
-        if diverged.is_empty() {
+    pub(super) fn settle_undecided_partitions(&mut self) -> CheckResult {
+        let undecided = self.invariants.undecided_partitions();
+        if undecided.is_empty() {
             return Ok(());
         }
 
-        self.nodes.note(None, || "an operator chooses between diverged logs");
-        self.invariants.on_election_forced(&diverged);
+        self.nodes.note(None, || "an operator chooses between logs, or gives up a disk");
+        self.invariants.on_election_forced(&undecided);
         let topic = TopicPartitions {
             topic: TOPIC.to_owned(),
-            partitions: diverged.iter().map(|id| id.index).collect(),
+            partitions: undecided.iter().map(|id| id.index).collect(),
             ..Default::default()
         };
         self.nodes.send_to_controller(ElectLeadersRequest {

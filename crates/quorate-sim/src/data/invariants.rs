@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_broker::replicas::{LogEntry, PartitionReplica, ReplicaLog};
 use quorate_metadata::{LeaderRecovery, MetadataImage, Partition, PartitionId};
-use quorate_types::{IncarnationId, LeaderEpoch, MonoTime, NodeId, Offset};
+use quorate_types::{DirectoryId, IncarnationId, LeaderEpoch, MonoTime, NodeId, Offset};
 
 use super::ClientWrite;
 use super::entry_archive::EntryArchive;
@@ -173,9 +173,9 @@ impl DataInvariants {
         }
     }
 
-    /// The leaderless partitions whose logs leave the choice to an operator.
-    pub(super) fn diverged_partitions(&self) -> Vec<PartitionId> {
-        let has_diverged = |history: &PartitionHistory| {
+    /// The leaderless partitions that diverged logs or a missing disk leave to an operator.
+    pub(super) fn undecided_partitions(&self) -> Vec<PartitionId> {
+        let is_undecided = |history: &PartitionHistory| {
             let PartitionHistory { state, losses, unavailable, erased, .. } = history;
             let is_intact = |leader: NodeId| {
                 self.syncs_appends
@@ -183,13 +183,21 @@ impl DataInvariants {
                     && !state.is_presumed_empty(leader)
                     && losses.logs.get(&leader).is_some_and(|log| !log.is_empty())
             };
+            let has_diverged = !last_leader(state).is_some_and(is_intact)
+                && losses.have_diverged(&state.replicas, last_leader(state));
+
+            let is_disk_missing = |node: &NodeId| {
+                let is_spare = |leader| leader == *node || !state.is_presumed_empty(leader);
+                state.is_presumed_empty(*node)
+                    && state.directory(*node) != Some(DirectoryId::INCOMPLETE)
+                    && !(self.syncs_appends && last_leader(state).is_some_and(is_spare))
+            };
             state.leader.is_none()
                 && unavailable.iter().all(|replica| state.is_presumed_empty(*replica))
-                && !last_leader(state).is_some_and(is_intact)
-                && losses.have_diverged(&state.replicas, last_leader(state))
+                && (has_diverged || state.replicas.iter().any(is_disk_missing))
         };
-        let diverged = self.partitions.iter().filter(|(_, history)| has_diverged(history));
-        diverged.map(|(id, _)| *id).collect()
+        let undecided = self.partitions.iter().filter(|(_, history)| is_undecided(history));
+        undecided.map(|(id, _)| *id).collect()
     }
 
     pub(super) fn on_disk_lost(&mut self, broker: NodeId, is_replaced: bool) {

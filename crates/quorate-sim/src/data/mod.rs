@@ -14,7 +14,7 @@
 //! | Invariant | Checked |
 //! |---|---|
 //! | A record that was acknowledged or consumed is never lost or moved, except for one of the causes that [`LostWrites`] counts. Every replica that can be elected has it. | at acknowledgements, changes of the metadata, faults and intervals |
-//! | A log that [syncs its appends](Replication::SYNCS_APPENDS) loses no entry in a crash. With the default settings, it loses a write only if an operator has to choose between diverged logs. | when the next process opens the log, and at the end |
+//! | A log that [syncs its appends](Replication::SYNCS_APPENDS) loses no entry in a crash. With the default settings, it loses a write only if an operator has to choose between diverged logs, or to give up a disk. | when the next process opens the log, and at the end |
 //! | No record is doubled, skipped or reordered, if [the storage detects retries](Replication::IS_IDEMPOTENT). | the same |
 //! | With the default settings, no election is unclean while at most one replica has lost its disk, or has stopped uncleanly since the ISR was last full. | at changes of the metadata |
 //! | A shutdown without a fault of the storage is marked as clean. | at the next registration |

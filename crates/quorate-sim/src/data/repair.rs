@@ -27,7 +27,7 @@ const MAX_DEATHS: usize = 2;
 const MAX_PARTITIONS: usize = 4;
 pub(super) const REPLACE_AFTER: Duration = Duration::from_secs(1);
 
-/// How long an operator leaves diverged logs to the controller.
+/// How long an operator leaves an undecided partition to the controller.
 const OPERATOR_DELAY: Duration = Duration::from_secs(5);
 
 const RESTORED: &str = "each partition with a leader gets all its replicas in sync";
@@ -258,7 +258,7 @@ impl<R: Replication> DataSimulation<R> {
             }
             if this.nodes.now >= operator_at {
                 operator_at = this.nodes.now + OPERATOR_DELAY;
-                this.choose_between_diverged_logs()?;
+                this.settle_undecided_partitions()?;
             }
 
             let is_restored = |id: &PartitionId| {

@@ -369,7 +369,7 @@ impl<R: Replication> DataSimulation<R> {
 
             if self.nodes.now >= operator_at {
                 operator_at = self.nodes.now + RECOVERY_TIMEOUT / 4;
-                self.choose_between_diverged_logs()?;
+                self.settle_undecided_partitions()?;
             }
         }
 
