@@ -342,7 +342,7 @@ class PowerFailuresSuite:
         ended = time.monotonic()
 
         self.wait_until_healthy()
-        return f"all partitions have leaders after {ended - started:.1f} s, {ended - began:.1f} s after the last unfencing"
+        return f"all partitions lead after {ended - started:.1f} s, {ended - began:.1f} s after the last unfencing"
 
     def leave_first_broker_down(self):
         """The first broker leaves the ISRs, and then the other two crash and return."""
