@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use quorate::metadata::directory::{OsVfs, StoredMetadata};
 use quorate::storage::LogSource;
+use quorate::types::IncarnationId;
 use tempfile::TempDir;
 
 use crate::data_dir::{
@@ -62,7 +63,10 @@ impl StoppedController {
         assert!(wait_until(|| stopped.data().snapshots().len() >= known + 2));
         controller.terminate();
 
+        // The new process registers in a batch of its own, which must precede the last two.
+        let previous = stopped.registered_process();
         let mut controller = stopped.start("quiet");
+        assert!(wait_until(|| stopped.registered_process().is_some_and(|id| Some(id) != previous)));
         stopped.set_config(KEYS[1]);
         stopped.set_config(KEYS[2]);
         controller.terminate();
@@ -82,6 +86,11 @@ impl StoppedController {
         let controller = Process::start(self.directory(), &format!("{name}.properties"), &[]);
         assert!(controller.wait_for_log("active controller"), "{}", controller.log());
         controller
+    }
+
+    fn registered_process(&self) -> Option<IncarnationId> {
+        let stored = StoredMetadata::read(&OsVfs, self.segment().parent()?).ok()?;
+        stored.image.controllers().next().map(|controller| controller.incarnation)
     }
 
     fn set_config(&self, key: &str) {
