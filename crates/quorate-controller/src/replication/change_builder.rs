@@ -324,8 +324,9 @@ impl<'a> PartitionChangeBuilder<'a> {
             && self.target_elr.is_empty();
         evidence.commits_need_follower = rules.min_isr > 1;
 
-        let winner = decide(&evidence, rules.election.recovery_mode()).ok();
-        winner.filter(|winner| self.target_replicas.contains(&winner.id))
+        // A replica that this change removes is neither elected nor awaited.
+        evidence.replicas.retain(|replica| self.target_replicas.contains(&replica.id));
+        decide(&evidence, rules.election.recovery_mode()).ok()
     }
 
     /// Step 4.
