@@ -201,8 +201,8 @@ pub mod __private {
         BrokerLogError, LogRead, LogReadResult, LogReader, WantedLog,
     };
     pub use crate::replication::unclean_recovery::{
-        ElectionReason, Evidence, KnownLog, LogSource, Proof, RecoveryMode, ReplicaEvidence,
-        ReplicaStatus, WaitReason, Winner, decide,
+        ElectionReason, Evidence, KnownLog, LogAccess, NoWinner, Proof, RecoveryMode,
+        ReplicaEvidence, ReplicaPresence, Winner, decide,
     };
     pub use crate::shards::candidates::{NoOwner, OwnerCandidates};
     pub use crate::shards::health::worker::WorkerRank;

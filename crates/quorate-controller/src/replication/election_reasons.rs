@@ -9,7 +9,7 @@ use quorate_types::{MonoTime, NodeId};
 use super::ReplicationControlManager;
 use super::change_builder::PartitionChangeBuilder;
 use super::unclean_recovery::{
-    Evidence, FORCED_ELECTION_TIMEOUT, RecoveryMode, ReplicaEvidence, ReplicaStatus, WaitReason,
+    Evidence, FORCED_ELECTION_TIMEOUT, NoWinner, RecoveryMode, ReplicaEvidence, ReplicaPresence,
     Winner, collect_evidence, decide, name_brokers,
 };
 use crate::ManagerState;
@@ -75,14 +75,14 @@ pub fn explain_missing_leader(
 }
 
 /// The replicas that may never return, and that no timeout skips.
-fn replicas_to_give_up(evidence: &Evidence<'_>, wait: &WaitReason) -> Vec<NodeId> {
+fn replicas_to_give_up(evidence: &Evidence<'_>, wait: &NoWinner) -> Vec<NodeId> {
     let down = evidence.ids(|replica| !replica.is_running());
     match wait {
-        WaitReason::CompleteLog(complete) if complete.iter().all(|id| down.contains(id)) => down,
-        WaitReason::Logs { replicas, has_timeout: false } => {
+        NoWinner::CompleteLog(complete) if complete.iter().all(|id| down.contains(id)) => down,
+        NoWinner::Logs { replicas, has_timeout: false } => {
             down.into_iter().filter(|id| replicas.contains(id)).collect()
         }
-        WaitReason::NewDisk(replicas) => replicas.clone(),
+        NoWinner::NewDisk(replicas) => replicas.clone(),
         _ => Vec::new(),
     }
 }
@@ -100,7 +100,7 @@ pub fn unreadable_brokers<'a>(
 
 /// Explains why a forced election has no winner yet, if that is about to change.
 pub(super) fn explain_forced_wait(evidence: &Evidence<'_>) -> Option<String> {
-    let Err(WaitReason::Logs { replicas, .. }) = decide(evidence, RecoveryMode::Requested) else {
+    let Err(NoWinner::Logs { replicas, .. }) = decide(evidence, RecoveryMode::Requested) else {
         return None;
     };
     (!replicas.is_empty()).then(|| {
@@ -115,12 +115,12 @@ pub(super) fn explain_forced_wait(evidence: &Evidence<'_>) -> Option<String> {
 fn describe_replicas(evidence: &Evidence<'_>) -> String {
     let describe = |replica: &ReplicaEvidence| {
         let state = match (replica.status, replica.epochs()) {
-            (ReplicaStatus::Available, Some(log)) => log.to_string(),
-            (ReplicaStatus::Available, None) if replica.is_presumed_empty => {
+            (ReplicaPresence::Available, Some(log)) => log.to_string(),
+            (ReplicaPresence::Available, None) if replica.is_presumed_empty => {
                 "is presumed empty".to_owned()
             }
-            (ReplicaStatus::Available, None) => "may have data".to_owned(),
-            (ReplicaStatus::Offline, _) => "is in an offline directory".to_owned(),
+            (ReplicaPresence::Available, None) => "may have data".to_owned(),
+            (ReplicaPresence::Offline, _) => "is in an offline directory".to_owned(),
             _ if !replica.is_running() || !replica.is_registered => "is not active".to_owned(),
             // A broker that starts and a broker that is sick both ask to stay fenced.
             (_, Some(log)) => format!("is starting or sick and {log}"),

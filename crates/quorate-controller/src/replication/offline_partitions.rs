@@ -20,7 +20,7 @@ use super::change_builder::PartitionChangeBuilder;
 use super::election::Election;
 use super::log_epochs::LogEpochs;
 use super::multi_step_requests::handle_each_in_steps;
-use super::unclean_recovery::{Evidence, LogSource, RecoveryMode, ReplicaEvidence, decide};
+use super::unclean_recovery::{Evidence, LogAccess, RecoveryMode, ReplicaEvidence, decide};
 use crate::context::{ControllerContext, ManagerProposal, check_broker_epoch};
 use crate::error::{ApiError, ItemError, error_code_and_message};
 use crate::partitions::active_brokers::ActiveBrokers;
@@ -191,7 +191,7 @@ fn describe_evidence(image: &MetadataImage, evidence: &Evidence<'_>) -> OfflineP
         is_presumed_empty: replica.is_presumed_empty,
         is_report_due: replica.is_available()
             && replica.log.is_none()
-            && replica.source == LogSource::Report,
+            && replica.source == LogAccess::Report,
         start: replica.log.map_or(0, |log| log.start.0),
         epochs: replica.epochs().map(LogEpochs::epochs_to_wire),
         is_being_added: replica.is_being_added,

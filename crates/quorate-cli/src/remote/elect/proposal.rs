@@ -24,7 +24,7 @@ use quorate::protocol::messages::describe_offline_partitions::{
 };
 use quorate::types::{NodeId, Offset};
 use quorate_controller::__private::{
-    Evidence, KnownLog, LogEpochs, RecoveryMode, ReplicaEvidence, ReplicaStatus, WaitReason, decide,
+    Evidence, KnownLog, LogEpochs, NoWinner, RecoveryMode, ReplicaEvidence, ReplicaPresence, decide,
 };
 
 use crate::remote::rebalance::join_ids;
@@ -139,10 +139,10 @@ impl Replica {
 
     pub fn evidence(&self) -> ReplicaEvidence<'_> {
         let status = match &self.state {
-            OfflineReplica { can_lead: true, .. } => ReplicaStatus::Available,
-            OfflineReplica { is_starting: true, .. } => ReplicaStatus::Starting,
-            _ if self.is_running => ReplicaStatus::Offline,
-            _ => ReplicaStatus::Down,
+            OfflineReplica { can_lead: true, .. } => ReplicaPresence::Available,
+            OfflineReplica { is_starting: true, .. } => ReplicaPresence::Starting,
+            _ if self.is_running => ReplicaPresence::Offline,
+            _ => ReplicaPresence::Down,
         };
         let log = self.log.as_ref().ok().map(|epochs| KnownLog {
             epochs,
@@ -275,7 +275,7 @@ impl Choices {
         is_common.then_some(common)
     }
 
-    fn find_winner<'a>(&self, partition: &'a ComparedPartition) -> Result<&'a Replica, WaitReason> {
+    fn find_winner<'a>(&self, partition: &'a ComparedPartition) -> Result<&'a Replica, NoWinner> {
         let mut replicas = partition.replicas.iter();
         let evidence = Evidence {
             replicas: replicas.clone().map(Replica::evidence).collect(),
@@ -291,12 +291,12 @@ impl Choices {
         let winner = match decide(&evidence, mode) {
             Ok(winner) => replicas.find(|replica| replica.id() == winner.id.0),
             // The new replicas of an emptied partition need no readable log.
-            Err(WaitReason::NoCandidate) if self.empties(partition) => {
+            Err(NoWinner::NoCandidate) if self.empties(partition) => {
                 replicas.find(|replica| replica.state.can_lead)
             }
             Err(reason) => return Err(reason),
         };
-        winner.ok_or(WaitReason::NoCandidate)
+        winner.ok_or(NoWinner::NoCandidate)
     }
 
     fn is_given_up(&self, partition: &ComparedPartition, replica: &Replica) -> bool {

@@ -7,7 +7,7 @@ use quorate_metadata::balancing::REPLACE_AFTER_CONFIG;
 use quorate_metadata::{MetadataImage, Partition, PartitionId};
 use quorate_types::{DirectoryId, NodeId};
 
-use super::evidence::{Evidence, KnownLog, LogSource, ReplicaEvidence, ReplicaStatus};
+use super::evidence::{Evidence, KnownLog, LogAccess, ReplicaEvidence, ReplicaPresence};
 use crate::partitions::active_brokers::ActiveBrokers;
 use crate::replication::reported_logs::ReceivedReport;
 
@@ -54,9 +54,9 @@ fn collect_replica<'a>(
     let can_report = process.is_none_or(|broker| broker.can_report)
         && report.is_none_or(|report| report.log.is_some());
     let source = match (logs.is_stock(id), can_report) {
-        (true, _) => LogSource::Read,
-        (false, true) => LogSource::Report,
-        (false, false) => LogSource::Unknown,
+        (true, _) => LogAccess::Read,
+        (false, true) => LogAccess::Report,
+        (false, false) => LogAccess::Unknown,
     };
     let log = report.and_then(|report| {
         report.log.as_ref().map(|epochs| KnownLog {
@@ -67,7 +67,7 @@ fn collect_replica<'a>(
             age: active.now.since(report.received_at),
         })
     });
-    let is_unread = status == ReplicaStatus::Available && report.is_none();
+    let is_unread = status == ReplicaPresence::Available && report.is_none();
 
     // Without ELR, the last leader stays in the ISR. It had all records, however new it is.
     let is_last_leader = match (partition.isr.as_slice(), partition.last_known_elr.as_slice()) {
@@ -100,23 +100,25 @@ fn collect_replica<'a>(
     }
 }
 
-fn replica_status(active: ActiveBrokers<'_>, partition: &Partition, id: NodeId) -> ReplicaStatus {
+fn replica_status(active: ActiveBrokers<'_>, partition: &Partition, id: NodeId) -> ReplicaPresence {
     if active.get(id).is_some() {
         // A placeholder is no directory, so it cannot be offline.
         let is_online = partition.is_presumed_empty(id) || active.can_lead(partition, id);
-        return if is_online { ReplicaStatus::Available } else { ReplicaStatus::Offline };
+        return if is_online { ReplicaPresence::Available } else { ReplicaPresence::Offline };
     }
 
     let logs = &active.managers.reported_logs;
     let is_recent = |contact| active.now.since(contact) <= logs.session_timeout;
     let is_fenced = || active.image.broker(id).is_some_and(|broker| broker.fenced);
     match logs.brokers.get(&id) {
-        Some(broker) if broker.is_stopped || !is_recent(broker.last_contact) => ReplicaStatus::Down,
-        Some(broker) if broker.is_unfencing => ReplicaStatus::Unfencing,
-        Some(_) => ReplicaStatus::Starting,
+        Some(broker) if broker.is_stopped || !is_recent(broker.last_contact) => {
+            ReplicaPresence::Down
+        }
+        Some(broker) if broker.is_unfencing => ReplicaPresence::Unfencing,
+        Some(_) => ReplicaPresence::Starting,
         // A new active controller learns only from the next heartbeat that a broker is starting.
-        None if is_fenced() && is_recent(logs.active_since) => ReplicaStatus::Unheard,
-        None => ReplicaStatus::Down,
+        None if is_fenced() && is_recent(logs.active_since) => ReplicaPresence::Unheard,
+        None => ReplicaPresence::Down,
     }
 }
 

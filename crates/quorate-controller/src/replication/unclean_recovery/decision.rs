@@ -43,7 +43,7 @@ pub enum Proof {
 
 /// Why a partition stays without a leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WaitReason {
+pub enum NoWinner {
     /// One of these replicas has all committed records, and is expected to return.
     CompleteLog(Vec<NodeId>),
     /// These replicas must be able to lead first, with known logs. If there are none, any replica.
@@ -92,7 +92,7 @@ impl Proof {
     }
 }
 
-impl WaitReason {
+impl NoWinner {
     /// Whether the partition stays offline even if all its brokers run.
     pub fn needs_operator(&self) -> bool {
         !matches!(self, Self::CompleteLog(_) | Self::Logs { .. } | Self::LastLeader(_))
@@ -129,7 +129,7 @@ impl fmt::Display for Proof {
 }
 
 /// What the partition waits for, or a sentence if it [needs an operator](Self::needs_operator).
-impl fmt::Display for WaitReason {
+impl fmt::Display for NoWinner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::CompleteLog(replicas) => {

@@ -34,7 +34,7 @@ pub struct ReplicaEvidence<'a> {
     /// The replica's broker.
     pub id: NodeId,
     /// Whether the replica runs, and can lead.
-    pub status: ReplicaStatus,
+    pub status: ReplicaPresence,
     /// Whether its broker is registered. A broker can run for a moment without that.
     pub is_registered: bool,
     /// Whether its broker should lead only if no other can.
@@ -52,7 +52,7 @@ pub struct ReplicaEvidence<'a> {
     /// Whether the replica has a new disk. Its old disk may still return.
     pub has_new_disk: bool,
     /// How the log can become known.
-    pub source: LogSource,
+    pub source: LogAccess,
     /// The log of the registered process. A restart can cost entries, so no earlier one counts.
     pub log: Option<KnownLog<'a>>,
     /// Why the log of an available stock broker is unknown, if its reads keep failing.
@@ -65,7 +65,7 @@ pub struct ReplicaEvidence<'a> {
 
 /// Whether a replica runs, and can lead.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum ReplicaStatus {
+pub enum ReplicaPresence {
     /// The replica can lead now, regardless of what its log contains.
     Available,
     /// The broker is active, but the replica's directory is offline.
@@ -83,7 +83,7 @@ pub enum ReplicaStatus {
 
 /// How the log of a replica can become known.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum LogSource {
+pub enum LogAccess {
     /// The broker reports the log in a heartbeat.
     #[default]
     Report,
@@ -110,17 +110,17 @@ pub struct KnownLog<'a> {
 
 impl<'a> ReplicaEvidence<'a> {
     pub(crate) fn is_available(&self) -> bool {
-        self.status == ReplicaStatus::Available
+        self.status == ReplicaPresence::Available
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        use ReplicaStatus::{Available, Starting, Unfencing};
+        use ReplicaPresence::{Available, Starting, Unfencing};
         matches!(self.status, Available | Starting | Unfencing)
     }
 
     /// Whether the replica is not presumed empty, and may be able to lead soon.
     pub(crate) fn may_return_with_data(&self) -> bool {
-        !self.is_presumed_empty && (self.is_running() || self.status == ReplicaStatus::Unheard)
+        !self.is_presumed_empty && (self.is_running() || self.status == ReplicaPresence::Unheard)
     }
 
     /// Whether the replica is known to have all committed records.
@@ -244,7 +244,7 @@ impl<'a> Evidence<'a> {
             && !self.replicas.iter().any(ReplicaEvidence::is_complete)
             && !self.may_have_lost_leaders_disk();
         self.ids(|replica| {
-            let is_unread = replica.source == LogSource::Read && replica.log.is_none();
+            let is_unread = replica.source == LogAccess::Read && replica.log.is_none();
             (is_compared || self.has_unknown_isr) && is_unread && replica.is_available()
         })
     }
@@ -254,8 +254,8 @@ impl<'a> Evidence<'a> {
         let has_source = |source| self.replicas.iter().any(|replica| replica.source == source);
         self.replicas.len() > 1
             && self.has_elr
-            && has_source(LogSource::Read)
-            && !has_source(LogSource::Unknown)
+            && has_source(LogAccess::Read)
+            && !has_source(LogAccess::Unknown)
     }
 
     /// Whether the last leader can lead, with a complete log as far as the controller can tell.

@@ -71,8 +71,8 @@ use quorate_types::NodeId;
 
 pub(super) use self::collect::{collect_evidence, has_repair_key};
 pub(super) use self::decision::name_brokers;
-pub use self::decision::{ElectionReason, Proof, WaitReason, Winner};
-pub use self::evidence::{Evidence, KnownLog, LogSource, ReplicaEvidence, ReplicaStatus};
+pub use self::decision::{ElectionReason, NoWinner, Proof, Winner};
+pub use self::evidence::{Evidence, KnownLog, LogAccess, ReplicaEvidence, ReplicaPresence};
 use super::log_epochs::LogEpochs;
 
 /// The default timeout of rule 3.
@@ -100,13 +100,13 @@ pub enum RecoveryMode<'a> {
 }
 
 /// A replica and why it is chosen, or why none is.
-type Choice = Result<(NodeId, ElectionReason), WaitReason>;
+type Choice = Result<(NodeId, ElectionReason), NoWinner>;
 
 /// Decides an election in which no replica of the ISR or the ELR can lead.
 ///
 /// # Errors
 /// Why the partition stays without a leader.
-pub fn decide(evidence: &Evidence<'_>, mode: RecoveryMode<'_>) -> Result<Winner, WaitReason> {
+pub fn decide(evidence: &Evidence<'_>, mode: RecoveryMode<'_>) -> Result<Winner, NoWinner> {
     let (id, reason) = match choose(evidence, mode) {
         Ok(chosen) => chosen,
         Err(reason) if mode == RecoveryMode::Automatic => {
@@ -144,7 +144,7 @@ fn choose(evidence: &Evidence, mode: RecoveryMode) -> Choice {
             let is_available = evidence.replica(id).is_some_and(ReplicaEvidence::is_available);
             return is_available
                 .then_some((id, ElectionReason::Forced))
-                .ok_or(WaitReason::CannotLead(id));
+                .ok_or(NoWinner::CannotLead(id));
         }
         RecoveryMode::Proposal { .. } => {}
         _ if evidence.replicas.len() == 1 => return choose_without_logs(evidence, mode, true),
@@ -184,8 +184,8 @@ fn choose(evidence: &Evidence, mode: RecoveryMode) -> Choice {
 
 /// Rule 11.
 fn choose_after_recovery(evidence: &Evidence) -> Choice {
-    if evidence.replicas.iter().any(|replica| replica.source == LogSource::Unknown) {
-        return Err(WaitReason::UnknownLastLeader);
+    if evidence.replicas.iter().any(|replica| replica.source == LogAccess::Unknown) {
+        return Err(NoWinner::UnknownLastLeader);
     }
 
     let best = most_complete_log(evidence, RecoveryMode::Automatic);
@@ -194,17 +194,17 @@ fn choose_after_recovery(evidence: &Evidence) -> Choice {
             && !best.is_some_and(|best| is_contained_in(replica, best))
     });
     let Some(best) = best.filter(|_| awaited.is_empty()) else {
-        return Err(WaitReason::Logs { replicas: awaited, has_timeout: false });
+        return Err(NoWinner::Logs { replicas: awaited, has_timeout: false });
     };
 
     let missing = evidence.ids(|replica| evidence.is_disk_missing(replica));
     if !missing.is_empty() {
-        return Err(WaitReason::NewDisk(missing));
+        return Err(NoWinner::NewDisk(missing));
     }
 
     // A longer log without epochs may be the newest.
     if !evidence.replicas.iter().all(|other| best.supersedes(other)) {
-        return Err(WaitReason::Diverged { may_be_new_disk: false });
+        return Err(NoWinner::Diverged { may_be_new_disk: false });
     }
     Ok((best.id, ElectionReason::MostCompleteLog))
 }
@@ -218,7 +218,7 @@ fn is_strict(evidence: &Evidence, mode: RecoveryMode) -> bool {
 fn compare_logs(evidence: &Evidence, mode: RecoveryMode) -> Option<Choice> {
     let is_strict = is_strict(evidence, mode);
     let can_all_report =
-        evidence.replicas.iter().all(|replica| replica.source == LogSource::Report);
+        evidence.replicas.iter().all(|replica| replica.source == LogAccess::Report);
     if !can_all_report && !is_strict {
         return None;
     }
@@ -230,7 +230,7 @@ fn compare_logs(evidence: &Evidence, mode: RecoveryMode) -> Option<Choice> {
     };
     let is_complete = |replica: &ReplicaEvidence| replica.is_complete() && may_have_more(replica);
     if mode == RecoveryMode::Automatic && evidence.replicas.iter().any(is_complete) {
-        return Some(Err(WaitReason::CompleteLog(registered_complete_replicas(evidence))));
+        return Some(Err(NoWinner::CompleteLog(registered_complete_replicas(evidence))));
     }
     if is_strict && evidence.may_have_lost_leaders_disk() {
         return None;
@@ -245,11 +245,11 @@ fn compare_logs(evidence: &Evidence, mode: RecoveryMode) -> Option<Choice> {
         (Some(best), _) if awaited.is_empty() => find_conflict(evidence, mode, best)
             .map_or(Ok((best.id, ElectionReason::MostCompleteLog)), Err),
         (_, RecoveryMode::Proposal { .. }) => {
-            Err(awaited.first().copied().map_or(WaitReason::NoCandidate, WaitReason::UnreadLog))
+            Err(awaited.first().copied().map_or(NoWinner::NoCandidate, NoWinner::UnreadLog))
         }
         _ => {
             let has_timeout = !is_strict && evidence.is_last_leader_intact();
-            Err(WaitReason::Logs { replicas: awaited, has_timeout })
+            Err(NoWinner::Logs { replicas: awaited, has_timeout })
         }
     })
 }
@@ -286,7 +286,7 @@ fn most_complete_log<'e, 'a>(
 fn is_contained_in(replica: &ReplicaEvidence, winner: &ReplicaEvidence) -> bool {
     // The heartbeat that brings a report often unfences its broker too. That replica may then win
     // a clean election, or be the preferred one.
-    if matches!(replica.status, ReplicaStatus::Available | ReplicaStatus::Unfencing) {
+    if matches!(replica.status, ReplicaPresence::Available | ReplicaPresence::Unfencing) {
         return false;
     }
 
@@ -345,21 +345,21 @@ fn find_conflict(
     evidence: &Evidence,
     mode: RecoveryMode,
     best: &ReplicaEvidence,
-) -> Option<WaitReason> {
+) -> Option<NoWinner> {
     let missing = evidence.ids(|replica| evidence.is_disk_missing(replica));
     match mode {
         RecoveryMode::Automatic if !missing.is_empty() && !has_complete_log(evidence, best) => {
-            Some(WaitReason::NewDisk(missing))
+            Some(NoWinner::NewDisk(missing))
         }
         RecoveryMode::Automatic if evidence.has_stock_logs() => {
             let has_new_disk = evidence.replicas.iter().any(|replica| replica.is_presumed_empty);
             let is_proven = !best.is_presumed_empty && covers_known_logs(evidence, best);
-            (!is_proven).then_some(WaitReason::Diverged { may_be_new_disk: has_new_disk })
+            (!is_proven).then_some(NoWinner::Diverged { may_be_new_disk: has_new_disk })
         }
         RecoveryMode::Automatic => {
             let is_in_doubt =
                 !has_complete_log(evidence, best) && is_basis_unreliable(evidence, best);
-            is_in_doubt.then_some(WaitReason::Diverged { may_be_new_disk: false })
+            is_in_doubt.then_some(NoWinner::Diverged { may_be_new_disk: false })
         }
 
         // The new disk may hold an outdated copy, and then the later log is right. Or it holds the
@@ -371,7 +371,7 @@ fn find_conflict(
                 |log: &LogEpochs| log.last_entry() > last.last_entry() && !log.extends(last);
             let mut kept = evidence.replicas.iter().filter(|other| !given_up.contains(&other.id));
             let later = kept.find(|other| other.epochs().is_some_and(contradicts))?;
-            Some(WaitReason::OutdatedLastLeader { leader: leader.id, later: later.id })
+            Some(NoWinner::OutdatedLastLeader { leader: leader.id, later: later.id })
         }
         RecoveryMode::Forced | RecoveryMode::Requested | RecoveryMode::Named(_) => None,
     }
@@ -447,14 +447,14 @@ fn choose_without_logs(evidence: &Evidence, mode: RecoveryMode, may_copy_win: bo
     let complete = registered_complete_replicas(evidence);
     Err(match leader {
         _ if is_forced && evidence.replicas.iter().any(ReplicaEvidence::is_available) => {
-            WaitReason::Logs { replicas: returning, has_timeout: true }
+            NoWinner::Logs { replicas: returning, has_timeout: true }
         }
-        _ if !complete.is_empty() => WaitReason::CompleteLog(complete),
-        None => WaitReason::UnknownLastLeader,
+        _ if !complete.is_empty() => NoWinner::CompleteLog(complete),
+        None => NoWinner::UnknownLastLeader,
         Some(leader) if leader.is_presumed_empty && !are_all_empty => {
-            WaitReason::EmptyLastLeader(leader.id)
+            NoWinner::EmptyLastLeader(leader.id)
         }
-        Some(leader) => WaitReason::LastLeader(leader.id),
+        Some(leader) => NoWinner::LastLeader(leader.id),
     })
 }
 
@@ -464,7 +464,7 @@ fn registered_complete_replicas(evidence: &Evidence) -> Vec<NodeId> {
 }
 
 /// Replaces the reason of a wait by what keeps that wait from ever ending, if anything does.
-fn name_obstacle(evidence: &Evidence, reason: WaitReason) -> WaitReason {
+fn name_obstacle(evidence: &Evidence, reason: NoWinner) -> NoWinner {
     let unreadable = evidence
         .replicas
         .iter()
@@ -472,14 +472,12 @@ fn name_obstacle(evidence: &Evidence, reason: WaitReason) -> WaitReason {
     let unreadable: Vec<_> = unreadable.collect();
 
     match (reason, evidence.last_leader()) {
-        (WaitReason::CompleteLog(replicas), _) if !replicas.is_empty() => {
-            WaitReason::CompleteLog(replicas)
+        (NoWinner::CompleteLog(replicas), _) if !replicas.is_empty() => {
+            NoWinner::CompleteLog(replicas)
         }
-        (_, Some(leader)) if !leader.is_registered => WaitReason::UnregisteredLastLeader(leader.id),
-        (WaitReason::CompleteLog(_), _) => WaitReason::UnknownLastLeader,
-        (WaitReason::Logs { .. }, _) if !unreadable.is_empty() => {
-            WaitReason::Unreadable(unreadable)
-        }
+        (_, Some(leader)) if !leader.is_registered => NoWinner::UnregisteredLastLeader(leader.id),
+        (NoWinner::CompleteLog(_), _) => NoWinner::UnknownLastLeader,
+        (NoWinner::Logs { .. }, _) if !unreadable.is_empty() => NoWinner::Unreadable(unreadable),
         (reason, _) => reason,
     }
 }

@@ -35,14 +35,14 @@ fn with_evidence<T>(case: &str, use_evidence: impl FnOnce(&Evidence) -> T) -> T 
         let has = |word| words.contains(&word);
         let syncs = !has("cached") && !has("stock");
         let status = match (has("down") || has("gone"), has("sick")) {
-            (true, _) => ReplicaStatus::Down,
-            (_, true) => ReplicaStatus::Starting,
-            _ => ReplicaStatus::Available,
+            (true, _) => ReplicaPresence::Down,
+            (_, true) => ReplicaPresence::Starting,
+            _ => ReplicaPresence::Available,
         };
         let source = match (has("stock"), has("mute")) {
-            (true, _) => LogSource::Read,
-            (_, true) => LogSource::Unknown,
-            _ => LogSource::Report,
+            (true, _) => LogAccess::Read,
+            (_, true) => LogAccess::Unknown,
+            _ => LogAccess::Report,
         };
         let log = log.as_ref().map(|epochs| KnownLog {
             epochs,
