@@ -108,7 +108,8 @@ impl ComparedPartition {
     /// Whether the command may advise the election of `replica` (rule 5).
     pub fn may_offer(&self, replica: &Replica) -> bool {
         let is_empty = replica.state.is_presumed_empty
-            || replica.log.as_ref().is_ok_and(|log| replica.state.start >= log.end().0);
+            || (replica.log.as_ref().is_ok_and(|log| !log.has_entries())
+                && !replica.has_records_without_epochs());
         !is_empty || !self.replicas.iter().any(Replica::is_running_and_unread)
     }
 }
@@ -128,8 +129,9 @@ impl Replica {
     }
 
     /// Such records count as expired, but the broker may also have lost only its file of epochs.
+    /// The controller describes both cases alike.
     pub fn has_records_without_epochs(&self) -> bool {
-        self.log.as_ref().is_ok_and(|log| log.ends.is_empty() && self.state.start < log.end().0)
+        self.log.as_ref().is_ok_and(|log| log.ends.is_empty() && log.end() > Offset::ZERO)
     }
 
     /// Whether the election of this replica is proven to erase nothing on `other`.

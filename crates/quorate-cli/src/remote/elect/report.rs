@@ -336,6 +336,9 @@ fn describe_loss(winner: &Replica, replica: &Replica) -> Option<String> {
     let (Ok(kept), Ok(log)) = (&winner.log, &replica.log) else {
         return Some("whatever only this replica has would be lost".to_owned());
     };
+    if log.end().0 == 0 {
+        return None;
+    }
     if replica.has_records_without_epochs() {
         return Some("its records have no epochs, and may be lost unless they were deleted".into());
     }
