@@ -12,7 +12,7 @@ use crate::change::{Change, diff_entries, diff_maps};
 /// The entity of a quota: types (`user`, `client-id`, `ip`) with names, in ascending order. `None`
 /// is the default of the type.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct QuotaEntity(BTreeMap<String, Option<String>>);
+pub struct QuotaEntity(Arc<[(String, Option<String>)]>);
 
 impl QuotaEntity {
     /// The types and names, by type.
@@ -22,7 +22,7 @@ impl QuotaEntity {
 
     /// The name for that type: `Some(None)` for the default, `None` if the entity has no such type.
     pub fn name(&self, kind: &str) -> Option<Option<&str>> {
-        self.0.get(kind).map(|name| name.as_deref())
+        self.parts().find(|(own, _)| *own == kind).map(|(_, name)| name)
     }
 
     fn to_entity_data(&self) -> Vec<EntityData> {
@@ -37,7 +37,8 @@ impl QuotaEntity {
 
 impl FromIterator<(String, Option<String>)> for QuotaEntity {
     fn from_iter<I: IntoIterator<Item = (String, Option<String>)>>(parts: I) -> QuotaEntity {
-        QuotaEntity(parts.into_iter().collect())
+        // Entities are keys, and a slice is compared and cloned much faster than a map.
+        QuotaEntity(BTreeMap::from_iter(parts).into_iter().collect())
     }
 }
 
