@@ -281,6 +281,9 @@ fn missing_text(plan: &RecoveryPlan) -> String {
             "May be missing: changes that were acknowledged after offset {}. The sources include {voters}.",
             plan.chosen().log.end().offset
         ));
+        if plan.chosen().voters.len() == 1 {
+            lines.push("Nothing shows whether the directory of an only voter is current.".into());
+        }
         if let damaged @ 1.. = coverage.damaged_voter_count {
             lines.push(format!("In {damaged} of them, the end of the log is damaged or missing."));
         }

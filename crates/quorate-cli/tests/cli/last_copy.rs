@@ -136,7 +136,7 @@ fn damage_that_a_snapshot_covers_stops_neither_a_recovery_nor_a_start() {
 
     stopped.succeed("info -c quiet.properties");
     let plan = stopped.succeed("recover -c recovered.properties --from data --execute");
-    assert!(plan.contains("No acknowledged change is missing"), "{plan}");
+    assert!(plan.contains("an only voter") && !plan.contains("damaged or missing"), "{plan}");
     assert_eq!((stopped.config_count("data"), stopped.config_count("recovered")), (3, 3));
     assert_eq!(fs::read(stopped.segment()).unwrap(), damaged);
 

@@ -164,6 +164,21 @@ fn an_isr_stays_unknown_through_a_second_recovery_without_a_conflict() {
 }
 
 #[test]
+fn the_directory_of_an_only_voter_may_be_an_old_copy() {
+    let (mut cluster, _) = TestCluster::running(1, 2);
+    let Request::CreateTopics(mut request) = create_topics_request(&["first"]) else {
+        unreachable!()
+    };
+    request.topics[0].replication_factor = 2;
+    cluster.call(controller(1), &request.into()).unwrap();
+    BROKERS.into_iter().chain([controller(1)]).for_each(|id| cluster.kill(id));
+
+    assert!(!recover_from(&mut cluster, &[controller(1)]).is_complete);
+    assert!(cluster.run_until(WAIT, |cluster| cluster.has_topic(controller(1), "first")));
+    assert!(first_partition(&cluster, controller(1)).has_unknown_isr());
+}
+
+#[test]
 fn a_recovered_quorum_can_be_recovered_again() {
     let mut cluster = cluster_with_topic();
     for name in ["second", "third"] {

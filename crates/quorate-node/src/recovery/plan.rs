@@ -137,10 +137,10 @@ impl LogContinuation {
             .collect();
 
         // A majority has every acknowledged record, and two majorities overlap. Not so across a
-        // recovery.
+        // recovery. The directory of an only voter may be a copy that somebody took as a backup.
         let voters = covered.iter().filter(|owner| source.voters.contains(**owner));
         let voters: BTreeSet<NodeId> = voters.map(|owner| owner.id).collect();
-        let has_majority = voters.len() >= source.voters.majority();
+        let has_majority = voters.len() >= source.voters.majority().max(2);
         Ok(LogContinuation {
             chosen,
             replaced,
