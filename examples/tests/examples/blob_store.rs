@@ -660,6 +660,13 @@ async fn check_loss_of_the_last_leaders_files(
         wait_until("the node runs", || clients.is_active(node)).await;
     }
 
+    // The last leader may have committed entries alone, which only its old disk has.
+    if min_isr == 1 && has_new_disk {
+        let health = || processes.run_with_exit_code("health --bootstrap-controller @", 1);
+        wait_until("health names the disk", || health().contains("--give-up 13")).await;
+        processes.run("topics elect --give-up 13 --execute --bootstrap-controller @");
+    }
+
     wait_until("the ISR is full", || clients.partitions()[&id].isr.len() == 3).await;
     for node in order {
         clients.wait_for_replica(&processes.address(node), id, &blobs).await;

@@ -31,7 +31,7 @@ use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{DirectoryId, NodeId, Uuid};
 
 use super::election::{Election, LeaderCandidates, elect_leader};
-use super::unclean_recovery::{Winner, collect_evidence, decide};
+use super::unclean_recovery::{Winner, collect_evidence, decide, is_returning};
 use crate::partitions::active_brokers::{ActiveBrokers, default_directory};
 
 /// The leader field of a record that does not change the leader.
@@ -156,14 +156,14 @@ impl<'a> PartitionChangeBuilder<'a> {
     ) -> Option<PartitionChangeRecord> {
         let mut record = unchanged_record(self.id);
 
-        self.complete_reassignment(rules);
+        self.complete_reassignment(active, rules);
         self.populate_target_elr(rules);
 
         let unclean = self.elect_leader(rules, active, &mut record);
         if !unclean {
             // If the ISR is now a single leader from the ELR, that leader may be the only target of
             // a reassignment, which then completes.
-            self.complete_reassignment(rules);
+            self.complete_reassignment(active, rules);
             let replicas = &self.target_replicas;
             self.target_elr.retain(|node| replicas.contains(node));
         }
@@ -188,14 +188,18 @@ impl<'a> PartitionChangeBuilder<'a> {
 
     /// Step 1.
     #[inline]
-    fn complete_reassignment(&mut self, rules: &PartitionChangeRules) {
+    fn complete_reassignment(&mut self, active: ActiveBrokers<'_>, rules: &PartitionChangeRules) {
         if !self.target_removing.is_empty() || !self.target_adding.is_empty() {
-            self.complete_pending_reassignment(rules);
+            self.complete_pending_reassignment(active, rules);
         }
     }
 
     #[cold]
-    fn complete_pending_reassignment(&mut self, rules: &PartitionChangeRules) {
+    fn complete_pending_reassignment(
+        &mut self,
+        active: ActiveBrokers<'_>,
+        rules: &PartitionChangeRules,
+    ) {
         let stays = |node: &&NodeId| !self.target_removing.contains(node);
         let isr: NodeList = self.target_isr.iter().filter(stays).copied().collect();
         let replicas: NodeList = self.target_replicas.iter().filter(stays).copied().collect();
@@ -210,9 +214,15 @@ impl<'a> PartitionChangeBuilder<'a> {
         }
 
         // A member that leaves the ISR with this change still has all committed records.
+        // A removed replica that returns from a crash is usually as good, and must not be deleted.
         let is_complete = |node| {
             let is_eligible = self.target_elr.contains(&node) || self.partition.is_in_isr(node);
+            let is_worth_keeping = self.target_removing.contains(&node)
+                && (is_eligible
+                    || self.partition.is_in_elr(node)
+                    || is_returning(active, self.partition, node));
             self.target_isr.contains(&node)
+                || is_worth_keeping
                 || (rules.elr_enabled && is_eligible && self.unclean_shutdown_replica != Some(node))
         };
         let required = required_in_isr(&replicas, &self.target_adding, &self.target_removing);
@@ -322,7 +332,6 @@ impl<'a> PartitionChangeBuilder<'a> {
             && self.partition.last_known_elr.len() == 1
             && self.target_isr.is_empty()
             && self.target_elr.is_empty();
-        evidence.commits_need_follower = rules.min_isr > 1;
 
         // A replica that this change removes is neither elected nor awaited.
         evidence.replicas.retain(|replica| self.target_replicas.contains(&replica.id));
@@ -380,7 +389,7 @@ impl<'a> PartitionChangeBuilder<'a> {
 
     /// Step 7. A last known leader that is no longer a replica is removed.
     fn record_last_known_leader(
-        &self,
+        &mut self,
         rules: &PartitionChangeRules,
         record: &mut PartitionChangeRecord,
     ) {
@@ -393,6 +402,11 @@ impl<'a> PartitionChangeBuilder<'a> {
             && (record.leader >= 0 || known.iter().any(|node| !self.target_replicas.contains(node)))
         {
             record.last_known_elr = Some(Vec::new());
+
+            // A recovering partition without any list would count as one with an unknown ISR.
+            if record.leader < 0 && self.partition.leader.is_none() {
+                self.target_recovery_state = LeaderRecovery::Recovered;
+            }
         }
 
         record.last_known_elr.take_if(|new| *new == node_ids_to_wire(known));

@@ -2,12 +2,12 @@
 
 use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::ConfigResource;
+use quorate_metadata::{ConfigResource, LeaderRecovery, Partition, PartitionId};
 use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::ErrorCode;
 
 use super::ReplicationControlManager;
-use super::change_builder::node_ids_to_wire;
+use super::change_builder::{node_ids_to_wire, unchanged_record};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::ItemError;
 use crate::partitions::push_partition_change;
@@ -73,6 +73,32 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         if !proposal.image().features().is_elr_enabled() {
             return Ok(());
         }
+
+        // Without its lists, a partition whose last election was unclean would look like one whose
+        // ISR a recovery has forgotten.
+        let topics = proposal.image().topics();
+        let is_recovering = |partition: &Partition| {
+            partition.leader_recovery == LeaderRecovery::Recovering
+                && partition.leader.is_none()
+                && !partition.has_unknown_isr()
+        };
+        let mut recovering = Vec::new();
+        match topic.and_then(|name| topics.by_name(name)) {
+            Some(topic) => {
+                let found = topic.partitions().filter(|(_, partition)| is_recovering(partition));
+                recovering.extend(found.map(|(index, _)| PartitionId::new(topic.id(), index)));
+            }
+            None => {
+                let found = topics.leaderless().filter(|(_, partition)| is_recovering(partition));
+                recovering.extend(found.map(|(id, _)| id));
+            }
+        }
+        for id in recovering {
+            let leader_recovery_state = LeaderRecovery::Recovered.to_wire();
+            let record = PartitionChangeRecord { leader_recovery_state, ..unchanged_record(id) };
+            push_partition_change(proposal, Some(record))?;
+        }
+
         proposal.push_metadata(clear_elr_record(topic))
     }
 

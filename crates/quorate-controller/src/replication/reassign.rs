@@ -246,6 +246,13 @@ fn cancel_reassignment<'a>(
         return Err(ErrorCode::NoReassignmentInProgress.into());
     }
 
+    if before.has_unknown_isr() && !before.adding.is_empty() {
+        return reject(
+            "the ISR is unknown after a recovery of the controllers, so an added replica may have \
+             the newest log; cancel when the partition has a leader",
+        );
+    }
+
     let stays = |node: &&NodeId| !before.adding.contains(node);
     let replicas: NodeList = before.replicas.iter().filter(stays).copied().collect();
     let mut isr: NodeList = before.isr.iter().filter(stays).copied().collect();

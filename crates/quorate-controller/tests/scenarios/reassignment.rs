@@ -256,8 +256,8 @@ fn an_unfinished_copy_can_be_taken_back_below_the_minimum() {
     assert_eq!(reassign_partition(&mut cluster, "t", None), NoError);
 }
 
-#[test]
-fn a_move_does_not_end_with_fewer_complete_replicas_than_the_minimum() {
+/// Broker 4 is to replace the leader 3, and these two commit without the brokers 1 and 2.
+fn move_with_two_copies() -> TestController {
     let mut cluster = TestController::with_brokers(4);
     cluster.create_topic_with_configs("t", &[&[3, 1, 2]], &[("min.insync.replicas", "2")]);
     assert_eq!(reassign_partition(&mut cluster, "t", Some(&[4, 1, 2])), NoError);
@@ -266,7 +266,27 @@ fn a_move_does_not_end_with_fewer_complete_replicas_than_the_minimum() {
     assert_eq!(cluster.unregister_broker(2), NoError);
     assert_eq!(set_isr(&mut cluster, "t", &[3, 4]), NoError);
     assert_eq!(cluster.partition_state("t"), "3 [3,4]");
+    cluster
+}
 
+#[test]
+fn a_crash_of_the_removed_replica_does_not_end_a_move_that_needs_its_copy() {
+    let mut cluster = move_with_two_copies();
+    for _ in 0..10 {
+        cluster.advance_time(1000);
+        cluster.unfence_broker(4);
+    }
+    cluster.register_broker(3);
+    assert_eq!(cluster.partition_state("t"), "4 [4]");
+
+    cluster.elect_leaders(0, Some(("t", 0)));
+    cluster.unfence_broker(3);
+    assert_eq!(set_isr(&mut cluster, "t", &[4, 3]), NoError);
+}
+
+#[test]
+fn a_move_does_not_end_with_fewer_complete_replicas_than_the_minimum() {
+    let mut cluster = move_with_two_copies();
     cluster.register_broker(1);
     cluster.unfence_broker(1);
     assert_eq!(set_isr(&mut cluster, "t", &[3, 4, 1]), ErrorCode::NewLeaderElected);

@@ -400,7 +400,7 @@ fn the_most_complete_log_that_extends_the_last_leaders_log_wins() {
 #[test]
 fn files_that_were_copied_to_a_new_disk_win_unless_they_may_be_outdated() {
     for (other, winner) in [(SHORT, Some(1)), (Reports(&[(1, 99), (0, 10)]), None)] {
-        let mut outage = Outage::new();
+        let mut outage = Outage::with(true, "2");
         outage.start_with_new_disk(1, LONG);
         outage.start(2, other);
         outage.start(3, other);
@@ -1271,7 +1271,7 @@ fn no_replica_is_skipped_if_the_last_leaders_log_does_not_sync() {
 #[test]
 fn a_backup_on_a_new_disk_does_not_pass_for_the_last_leaders_log() {
     // Broker 2 has the log that broker 1 has lost. The backup and broker 3 have an older branch.
-    let mut outage = Outage::new();
+    let mut outage = Outage::with(true, "2");
     outage.start(2, Reports(&[(1, 30), (0, 10)]));
     outage.start(3, LONG);
 
@@ -1436,4 +1436,36 @@ fn after_a_recovery_logs_that_nobody_can_learn_need_an_operator() {
         outage.assert_offline("needs an operator");
         assert_eq!(outage.force(), Some(1));
     }
+}
+
+#[test]
+fn after_a_recovery_a_cancellation_removes_no_replica_that_may_have_led() {
+    for has_elr in [true, false] {
+        let mut outage = Outage::during_copy(has_elr, None);
+        outage.cluster.forget_isrs();
+        outage.cluster.node.fail_over();
+        outage.cluster.advance_time(10_000);
+        outage.start(1, SHORT);
+        outage.start(2, SHORT);
+
+        let result = reassign_partition(&mut outage.cluster, "t", None);
+        assert_eq!(result, ErrorCode::InvalidReplicaAssignment);
+        outage.start(4, LONG);
+        assert_eq!(outage.leader(), Some(4));
+    }
+}
+
+#[test]
+fn a_new_minimum_after_an_unclean_election_is_not_taken_for_a_recovery() {
+    let abandoned = Reports(&[(1, 30), (0, 10)]);
+    let mut outage = Outage::new();
+    for (broker, log) in [(1, LONG), (2, LONG), (3, abandoned)] {
+        outage.start(broker, log);
+    }
+    assert_eq!(outage.cluster.partition_state("t"), "1! [1]");
+
+    outage.kill(1);
+    outage.cluster.set_topic_config("t", "min.insync.replicas", "2");
+    outage.start(1, LONG);
+    outage.assert_offline("the logs have diverged");
 }

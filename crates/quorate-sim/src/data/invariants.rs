@@ -25,6 +25,7 @@ const CLEAN_ELECTIONS: &str = "no election is unclean after at most one unclean 
 const BELOW_HIGH_WATERMARK: &str = "consumers see nothing above the high watermark";
 const REPLICAS_AGREE: &str = "replicas agree below their high watermarks";
 const COPY_REMAINS: &str = "no repair removes the only copy of a committed record";
+const MINIMUM_REMAINS: &str = "no move leaves fewer copies than the minimum ISR";
 const VALID_ENTRIES: &str = "a log consists of intact entries without gaps";
 
 /// The log of a replica in a running process.
@@ -187,7 +188,14 @@ impl DataInvariants {
                 && losses.have_diverged(&state.replicas, last_leader(state));
 
             let is_disk_missing = |node: &NodeId| {
-                let is_spare = |leader| leader == *node || !state.is_presumed_empty(leader);
+                let has_copy = self.settings.min_isr.min(state.replicas.len() - state.adding.len())
+                    > 1
+                    && state
+                        .replicas
+                        .iter()
+                        .all(|other| other == node || !state.is_presumed_empty(*other));
+                let is_spare =
+                    |leader| (leader == *node && has_copy) || !state.is_presumed_empty(leader);
                 state.is_presumed_empty(*node)
                     && state.directory(*node) != Some(DirectoryId::INCOMPLETE)
                     && !(self.syncs_appends && last_leader(state).is_some_and(is_spare))
@@ -232,6 +240,7 @@ impl DataInvariants {
         &mut self,
         id: PartitionId,
         removed: &[NodeId],
+        before: &Partition,
         after: &Partition,
     ) -> CheckResult {
         let history = self.partitions.entry(id).or_default();
@@ -258,6 +267,17 @@ impl DataInvariants {
                 id,
                 format!("only {removed:?} had offset {}", write.offset),
             ));
+        }
+
+        // A topic that allows unclean elections also allows such a cancellation.
+        let is_complete = |state: &Partition, node| state.is_in_isr(node) || state.is_in_elr(node);
+        let copies = after.replicas.iter().filter(|node| is_complete(after, **node)).count();
+        if !self.settings.allows_unclean_election
+            && self.settings.has_elr
+            && removed.iter().any(|node| is_complete(before, *node))
+            && copies < self.settings.min_isr.min(after.replicas.len())
+        {
+            return Err(violation(MINIMUM_REMAINS, id, format!("{before:?} became {after:?}")));
         }
 
         history.losses.logs.retain(|broker, _| !removed.contains(broker));

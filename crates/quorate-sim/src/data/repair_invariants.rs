@@ -137,7 +137,7 @@ impl<R: Replication> DataSimulation<R> {
             return Ok(());
         }
         self.read_logs(id)?.iter().for_each(|log| self.invariants.remember_log(id, log));
-        self.invariants.check_removal(id, &removed, after)?;
+        self.invariants.check_removal(id, &removed, before, after)?;
 
         for broker in removed {
             self.brokers.entry(broker).and_modify(|broker| broker.on_replica_moved(id));

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use quorate_metadata::__private::Durability;
 use quorate_metadata::balancing::REPLACE_AFTER_CONFIG;
 use quorate_metadata::{MetadataImage, Partition, PartitionId};
 use quorate_types::{DirectoryId, NodeId};
@@ -29,11 +30,18 @@ pub(in crate::replication) fn collect_evidence<'a>(
     let replicas =
         partition.replicas.iter().map(|node| collect_replica(active, partition, reports, *node));
 
+    // A change of the minimum clears the last leader, and an unfinished copy does not count.
+    let topic = active.image.topics().by_id(id.topic);
+    let min_isr = topic.and_then(|topic| Durability::new(active.image).min_isr(Some(topic.name())));
+    let older_count = partition.replicas.len().saturating_sub(partition.adding.len());
+    let commits_need_follower = min_isr.unwrap_or(1).min(older_count) > 1
+        && partition.last_known_elr.len().max(partition.isr.len()) == 1;
+
     Evidence {
         replicas: replicas.collect(),
         reported_logs: reports.iter().filter_map(|report| report.log.as_ref()).collect(),
         is_last_leader_next: has_elr && partition.isr.is_empty() && partition.elr.is_empty(),
-        commits_need_follower: false,
+        commits_need_follower,
         has_unknown_isr: partition.has_unknown_isr(),
         has_elr,
         timeout,
@@ -98,6 +106,18 @@ fn collect_replica<'a>(
         running_for: active.now.since(first_contact),
         silent_for: last_contact.map(|at| active.now.since(at)),
     }
+}
+
+/// Whether a replica runs or starts, and is no unfinished copy. It may then have all committed
+/// records even outside the ISR and the ELR, and will soon be in sync again.
+pub(in crate::replication) fn is_returning(
+    active: ActiveBrokers<'_>,
+    partition: &Partition,
+    id: NodeId,
+) -> bool {
+    let status = replica_status(active, partition, id);
+    !matches!(status, ReplicaPresence::Down | ReplicaPresence::Offline)
+        && !partition.is_unfinished_copy(id)
 }
 
 fn replica_status(active: ActiveBrokers<'_>, partition: &Partition, id: NodeId) -> ReplicaPresence {

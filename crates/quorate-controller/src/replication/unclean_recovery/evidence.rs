@@ -18,7 +18,7 @@ pub struct Evidence<'a> {
     pub reported_logs: Vec<&'a LogEpochs>,
     /// Whether Kafka would elect the last leader, because the ISR and the ELR are or become empty.
     pub is_last_leader_next: bool,
-    /// Whether the minimum ISR is above 1. Only the proof depends on it, not the winner.
+    /// Whether the last leader has committed nothing alone, because the minimum ISR is above 1.
     pub commits_need_follower: bool,
     /// Whether a recovery of the controllers has forgotten the ISR, the ELR and the last leader.
     pub has_unknown_isr: bool,
@@ -153,8 +153,8 @@ impl<'a> ReplicaEvidence<'a> {
             // The last leader has committed its own records at all those offsets.
             (Some(own), Some(theirs)) if has_led && theirs.end() <= own.start => true,
             // Without an epoch, nothing shows that this log is no abandoned branch.
-            (Some(own), _) if own.last_entry().is_none() && own.start > Offset::ZERO => {
-                self.id == other.id
+            (Some(own), theirs) if own.last_entry().is_none() && own.start > Offset::ZERO => {
+                Some(own) == theirs
             }
             (Some(own), Some(theirs)) => own.covers(theirs) && !self.lacks_start_of(other),
             (None, Some(theirs)) => theirs.end() == Offset::ZERO,
@@ -230,11 +230,13 @@ impl<'a> Evidence<'a> {
 
     /// Whether the old disk of `replica` may hold records that no other disk has.
     pub(crate) fn is_disk_missing(&self, replica: &ReplicaEvidence<'_>) -> bool {
-        // The followers of a leader that syncs have synced too, and are all awaited.
-        let is_replaceable = self.last_leader().is_some_and(|leader| {
-            leader.is_durable()
-                || (leader.id == replica.id && leader.log.is_some_and(|log| log.syncs))
-        });
+        // If the leader syncs and commits nothing alone, a follower has synced each commit too.
+        let has_other_copy = replica.is_last_leader
+            && self.commits_need_follower
+            && replica.log.is_some_and(|log| log.syncs)
+            && self.ids(|other| other.is_presumed_empty) == [replica.id];
+        let is_replaceable =
+            has_other_copy || self.last_leader().is_some_and(ReplicaEvidence::is_durable);
         replica.has_new_disk && !is_replaceable && !self.are_all_presumed_empty()
     }
 

@@ -25,6 +25,7 @@
 //! 2. **The controller waits for the last leader and for all registered replicas,** because any of
 //!    them may hold the only copy of a committed record. Unless the last leader's log is durable, a
 //!    replica on a new disk counts as down, until its old disk returns or an operator gives it up.
+//!    Only the disk of a last leader that syncs and commits nothing alone is not awaited.
 //! 3. **After a timeout, replicas that are down are skipped,** if the last leader has reported a
 //!    durable log and nothing suggests that it has lost entries. An unregistered replica is skipped
 //!    under the same condition, but at once.
@@ -69,7 +70,7 @@ use std::time::Duration;
 
 use quorate_types::NodeId;
 
-pub(super) use self::collect::{collect_evidence, has_repair_key};
+pub(super) use self::collect::{collect_evidence, has_repair_key, is_returning};
 pub(super) use self::decision::name_brokers;
 pub use self::decision::{ElectionReason, NoWinner, Proof, Winner};
 pub use self::evidence::{Evidence, KnownLog, LogAccess, ReplicaEvidence, ReplicaPresence};
@@ -484,9 +485,11 @@ fn name_obstacle(evidence: &Evidence, reason: NoWinner) -> NoWinner {
 
 /// What the election of `winner` is known to keep.
 fn prove(evidence: &Evidence, winner: &ReplicaEvidence) -> Proof {
-    // An unknown ISR has consisted of some of the replicas.
+    // An unknown ISR has consisted of some of the replicas. If each commit has reached two logs,
+    // unnoticed damage of one log loses nothing.
     let is_kept = |replica: &ReplicaEvidence| replica.is_durable() && winner.covers(replica);
-    let has_all_logs = evidence.has_unknown_isr && evidence.replicas.iter().all(is_kept);
+    let has_all_logs = (evidence.has_unknown_isr || evidence.commits_need_follower)
+        && evidence.replicas.iter().all(is_kept);
     if has_all_logs || has_complete_log(evidence, winner) {
         return Proof::CompleteLog;
     }

@@ -9,6 +9,7 @@
 //! | `down`, `sick`, `gone` | stopped, running but fenced, unregistered |
 //! | `cached`, `stock`, `mute` | it does not sync, is a stock broker, cannot describe its log |
 //! | `recovered` | the ISR is unknown |
+//! | `min2` | the minimum ISR is 2 instead of 1 |
 //! | `late` | the timeout has passed |
 
 use quorate_types::{LeaderEpoch, Offset};
@@ -73,9 +74,9 @@ fn with_evidence<T>(case: &str, use_evidence: impl FnOnce(&Evidence) -> T) -> T 
         reported_logs: logs.iter().flatten().collect(),
         is_last_leader_next: !case.contains("elr"),
         has_unknown_isr: case.contains("recovered"),
+        commits_need_follower: case.contains("min2"),
         has_elr: true,
         timeout: DEFAULT_RECOVERY_TIMEOUT,
-        ..Default::default()
     })
 }
 
@@ -144,7 +145,9 @@ fn a_new_disk_counts_as_down_unless_the_last_leaders_log_is_durable() {
         ("last cached 0:10 late | new cached - | cached 0:10", "operator", "1!"),
         ("last cached 0:10 | cut cached - | cached 0:10", "1!", "1!"),
         ("last 0:10 | new - | 0:10", "1!", "1!"),
-        ("last new - | 0:10 | 0:10", "2!", "2!"),
+        ("last new - | 0:10 | 0:10", "operator", "2!"),
+        ("last new - min2 | 0:10 | 0:10", "2!", "2!"),
+        ("last new - min2 | cut - | 0:10", "operator", "3!"),
         ("last new - | new - | 0:10", "operator", "3!"),
         ("last new cached - | new cached - | new cached -", "1!", "1!"),
     ]);
@@ -169,6 +172,10 @@ fn only_a_possible_loss_raises_an_alarm() {
         ("last 0:20 | 0:20 | cached 0:20", "1!", "1!"),
         ("last cached 0:20 | 0:20 | 0:20", "1!", "1!"),
         ("last - | - | -", "1!", "1!"),
+        ("last - min2 | - | -", "1", "1"),
+        // The controller has passed the leadership on to a follower that was dead too.
+        ("0:12 min2 | 0:10 | last 0:10", "1", "1"),
+        ("0:12 | 0:10 | last 0:10", "1!", "1!"),
     ]);
 }
 
@@ -220,6 +227,7 @@ fn after_a_recovery_every_replica_is_awaited_and_the_highest_epoch_and_end_wins(
         ("recovered 0:10 | 0:50 | sick 0:50", "2", "2"),
         ("recovered 0:10 late | 0:10 | sick 0:50", "wait", "wait"),
         ("recovered 0:10 stock | 50..- stock | 0:10 stock", "operator", "operator"),
+        ("recovered 10..- stock | 10..- stock | 10..- stock", "1!", "1!"),
         ("recovered 0:10 | 0:10 | mute", "operator", "operator"),
     ]);
     assert_eq!(outcome("recovered 0:10 | 0:50 | down", RecoveryMode::Requested), "2!");
