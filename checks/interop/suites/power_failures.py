@@ -310,6 +310,10 @@ class PowerFailuresSuite:
         return "no record is lost"
 
     def crash_and_cut(self):
+        # Stock brokers need minutes to create the files of tens of thousands of replicas.
+        for index in range(PARTITIONS):
+            wait_until(lambda at=index: len(self.segments(at)) == len(REPLICAS), WAIT_SECONDS, "files of all replicas")
+
         producer = self.start_load()
         for server in (*(broker.server for broker in self.brokers.values()), producer):
             server.kill()
