@@ -251,7 +251,10 @@ class LostDisksSuite:
         self.quorate(1, elect, "CLUSTER_AUTHORIZATION_FAILED", self.secure_address)
         self.quorate(0, "acls add --principal User:operator --operation Alter --cluster")
         self.quorate(0, "acls add --principal User:reader --operation Read --topic diverged")
-        out = self.quorate(1, f"{elect} --accept-loss", "TOPIC_AUTHORIZATION_FAILED", self.secure_address)
+
+        # A log that cannot be read blocks the election, unless the operator gives it up.
+        unread = elect.replace(f" --give-up {LEADER}", "")
+        out = self.quorate(1, f"{unread} --accept-loss", "TOPIC_AUTHORIZATION_FAILED", self.secure_address)
         check(f"elects broker {COMPLETE}" in out and f"elects broker {LEADER}" not in out, out)
 
         self.quorum.node.server.kill()
