@@ -166,6 +166,20 @@ impl Partition {
     }
 }
 
+#[cfg_attr(
+    not(test),
+    expect(dead_code, reason = "your server calls this, and the simulator does not")
+)]
+impl Partition {
+    /// The state with all acknowledged writes, or `None` while the read must wait.
+    fn latest_state(&mut self, read: UnconfirmedRead) -> Result<Option<&State>, ErrorCode> {
+        if !self.replica.is_confirmed(read)? {
+            return Ok(None);
+        }
+        self.current_state().map(Some)
+    }
+}
+
 struct Store {
     files: Arc<dyn Vfs>,
     partitions: BTreeMap<PartitionId, Partition>,

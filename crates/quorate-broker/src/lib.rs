@@ -121,14 +121,17 @@ mod testing;
 pub use broker::{Broker, BrokerInput, BrokerOutput, BrokerRequestId};
 pub use outbound_requests::RequestNumber;
 
-/// For quorate's own nodes, which drive workers and share API handling between brokers and
-/// controllers. This module can change in any release.
+/// For quorate's own nodes, which drive workers, host a store, and share API handling between
+/// brokers and controllers. This module can change in any release.
 #[doc(hidden)]
 pub mod __private {
     pub use crate::broker::worker::FIRST_WORKER_HEARTBEAT_INTERVAL;
     pub use crate::cache::api_versions::{api_versions_response, unsupported_version_response};
-    #[cfg(feature = "store")]
-    pub use crate::replicas::store::exports as store;
+    /// For `quorate-store`.
+    pub mod store {
+        pub use crate::replicas::store_access::*;
+    }
+
     pub use crate::shards::call::{ShardCall, ShardCallResult};
     pub use crate::shards::config::WorkerConfig;
     pub use crate::shards::lease::LeaseClock;

@@ -165,3 +165,44 @@ fn the_log_conforms_on_real_files() {
         })
         .unwrap();
 }
+
+#[test]
+fn a_deposed_leader_serves_no_stale_value() {
+    use quorate::storage::vfs::MemVfs;
+    use quorate::types::{MonoTime, NodeId, Uuid};
+
+    let id = PartitionId::new(TopicId(Uuid::ZERO), 0);
+    let directory = conformance::directory("/data", false);
+    let [a, b] = [NodeId(1), NodeId(2)];
+    let assignment = |node, isr: &[NodeId], epoch| {
+        conformance::assignment(id, &directory, node, isr, LeaderEpoch(epoch))
+    };
+    let [mut leader, mut follower] = [a, b].map(|node| {
+        let files = MemVfs::new();
+        files.create_dir_all(directory.path()).unwrap();
+        let mut store = Store::new_storage(Arc::new(files));
+        store.assign(&assignment(node, &[a, b], 0)).unwrap();
+        store.partitions.remove(&id).unwrap()
+    });
+
+    let early = leader.replica.begin_read().unwrap();
+    let (_, echo) = leader.replica.take_leadership_checks(MonoTime::ZERO)[0];
+    assert!(follower.replica.confirms(echo));
+
+    // The echo is still on its way when the follower takes over, and acknowledges a write.
+    follower.replica.assign(&assignment(b, &[b], 1));
+    drop(follower.replica.append("put key new".into()).unwrap());
+    let late = leader.replica.begin_read().unwrap();
+    let (_, check) = leader.replica.take_leadership_checks(MonoTime::ZERO)[0];
+    assert!(!follower.replica.confirms(check));
+
+    leader.replica.on_leadership_confirmed(b, echo);
+    assert!(leader.latest_state(early).unwrap().is_some());
+    assert!(leader.latest_state(late).unwrap().is_none());
+
+    leader.replica.assign(&assignment(a, &[a], 2));
+    assert_eq!(leader.latest_state(late).err(), Some(ErrorCode::NotLeaderOrFollower));
+
+    let read = follower.replica.begin_read().unwrap();
+    assert_eq!(follower.latest_state(read).unwrap().unwrap().values["key"], "new");
+}

@@ -21,12 +21,13 @@ const ALLOWED: [&str; 9] = [
 
 /// What can change in any release: the internal crates of `crates/README.md`, the hidden modules,
 /// and the package that is not published.
-const INTERNAL_NAMES: [&str; 8] = [
+const INTERNAL_NAMES: [&str; 9] = [
     "quorate_node",
     "quorate_kafka_node",
     "quorate_runtime",
     "quorate_config",
     "quorate_sasl",
+    "quorate_store",
     "quorate_protocol_derive",
     "__private",
     "quorate_test_support",

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::tree;
 
 /// The deterministic crates.
-const DETERMINISTIC_CRATES: [&str; 14] = [
+const DETERMINISTIC_CRATES: [&str; 15] = [
     "quorate-types",
     "quorate-protocol",
     "quorate-storage",
@@ -17,6 +17,7 @@ const DETERMINISTIC_CRATES: [&str; 14] = [
     "quorate-placement",
     "quorate-controller",
     "quorate-broker",
+    "quorate-store",
     "quorate-client",
     "quorate-sasl",
     "quorate-node",

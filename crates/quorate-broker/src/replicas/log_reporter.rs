@@ -21,11 +21,14 @@ const MAX_ITEMS: usize = LogReports::MAX_BYTES / 40;
 
 /// What an election needs to know of a log.
 #[derive(Debug)]
-pub(super) struct LogDescription {
+pub struct LogDescription {
+    /// The first offset that is not trimmed.
     pub start: Offset,
     /// Newest first.
     pub last_epochs: Vec<EpochEnd>,
+    /// Whether a crash loses no entry that the replica has acknowledged.
     pub is_durable: bool,
+    /// How many entries the replica, as the leader, may have sent before its own sync.
     pub max_unsynced_entries: i32,
 }
 

@@ -101,6 +101,7 @@
 
 mod checked_log;
 mod config;
+mod confirmations;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 mod disk_monitor;
@@ -125,13 +126,13 @@ mod replica_storage;
 mod replica_table;
 mod shared_isr;
 mod storage_jobs;
-#[cfg(feature = "store")]
-pub(crate) mod store;
+pub(crate) mod store_access;
 #[cfg(test)]
 mod tests;
 mod write_budget;
 
 pub use config::ReplicaStorageConfig;
+pub use confirmations::{LeadershipCheck, UnconfirmedRead};
 pub use local_replicas::LocalReplicas;
 pub(crate) use local_replicas::ReplicasOutput;
 pub use partition_isr::PartitionIsr;

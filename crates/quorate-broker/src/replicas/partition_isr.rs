@@ -500,13 +500,11 @@ impl PartitionIsr {
     }
 
     /// The followers that the controller may elect without comparing logs (rule 2).
-    #[cfg(feature = "store")]
     pub(super) fn electable_followers(&self) -> impl Iterator<Item = NodeId> {
         self.followers.iter().map(|follower| follower.id).filter(|id| self.may_be_elected(*id))
     }
 
     /// Each follower, with the end of its log at its last fetch in this epoch.
-    #[cfg(feature = "store")]
     pub(super) fn follower_ends(&self) -> impl Iterator<Item = (NodeId, Option<Offset>)> {
         self.followers.iter().map(|follower| (follower.id, follower.log_end()))
     }

@@ -9,12 +9,13 @@ use quorate_protocol::extensions::LogReport;
 use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, catch_panic};
 
 use super::checked_log::{CheckedLog, invalid_log};
+use super::confirmations::Confirmations;
 use super::log_reporter::LogDescription;
 use super::write_budget::Append;
 use super::{
-    AssignedReplica, EpochEnd, FetchedData, FollowedLeader, LogEntry, LogPosition, NeededSnapshot,
-    PendingReplicaFetch, ReplicaDirectory, ReplicaFetchRequest, ReplicaFetchResponse, ReplicaLog,
-    ReplicaRole, SharedIsr,
+    AssignedReplica, EpochEnd, FetchedData, FollowedLeader, LeadershipCheck, LogEntry, LogPosition,
+    NeededSnapshot, PendingReplicaFetch, ReplicaDirectory, ReplicaFetchRequest,
+    ReplicaFetchResponse, ReplicaLog, ReplicaRole, SharedIsr, UnconfirmedRead,
 };
 use crate::clean_shutdown::ClosedReplica;
 
@@ -136,6 +137,7 @@ pub struct PartitionReplica<L> {
     high_watermark: Offset,
     /// What the last response has told each follower's process.
     sent_high_watermarks: BTreeMap<NodeId, (BrokerEpoch, Offset)>,
+    confirmations: Confirmations,
     released_end: Offset,
     /// The number of snapshots that this follower has installed since it last caught up.
     install_count: u64,
@@ -167,6 +169,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             leader_epoch: LeaderEpoch(-1),
             high_watermark: snapshot.offset,
             sent_high_watermarks: BTreeMap::new(),
+            confirmations: Confirmations::default(),
             released_end: Offset::ZERO,
             install_count: 0,
             is_unfinished_copy: false,
@@ -328,13 +331,11 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     }
 
     /// Whether the log itself has failed, and not its directory.
-    #[cfg(feature = "store")]
     pub(super) fn is_damaged(&self) -> bool {
         self.has_failed
     }
 
     /// The log, also if it has failed. The caller must not change its entries.
-    #[cfg(feature = "store")]
     pub(super) fn log_mut(&mut self) -> &mut L {
         &mut self.log
     }
@@ -563,7 +564,6 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     /// Appends the empty entry that commits the entries of earlier epochs. Readers need those
     /// entries on a full disk too, so the entry needs no budget. It has only a few bytes, and a
     /// broker that has started by releasing its ballast has no budget at all.
-    #[cfg(feature = "store")]
     pub(super) fn append_empty(&mut self) -> Result<(), ErrorCode> {
         let isr = self.leader_isr(None)?;
         isr.update(|isr| isr.check_append(true))?;
@@ -587,7 +587,8 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     /// is any.
     ///
     /// An empty result does not prove that nothing is committed at `from`. A new leader's high
-    /// watermark lags for a moment, and a deposed leader may not have heard of its successor.
+    /// watermark lags for a moment, and a deposed leader may not have heard of its successor. Use
+    /// [`begin_read`](Self::begin_read) to exclude both.
     ///
     /// # Errors
     /// `OFFSET_OUT_OF_RANGE` if `from` is outside the log, or an error of
@@ -726,6 +727,92 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         self.sent_high_watermarks
             .insert(request.follower, (request.follower_epoch, high_watermark));
         Ok(FetchedData::Entries { entries, high_watermark })
+    }
+}
+
+/// Reads that see every acknowledged entry (linearizable reads).
+///
+/// A read waits until each follower that the controller could elect has echoed a check which was
+/// sent after the read began. So no successor had begun to lead by then, unless an election was
+/// forced. A lease would not do, because the controller moves a leadership without waiting. Neither
+/// would a fetch, which may have waited in the socket of a frozen leader.
+///
+/// ```
+/// # use quorate_broker::replicas::{LogEntry, PartitionReplica, conformance};
+/// # use quorate_metadata::PartitionId;
+/// # use quorate_types::{LeaderEpoch, MonoTime, NodeId, Rng, TopicId};
+/// # let (id, now) = (PartitionId::new(TopicId(Rng::new(1).uuid()), 0), MonoTime::ZERO);
+/// # let isr = [NodeId(1), NodeId(2)];
+/// # let [mut leader, follower] = isr.map(|broker| {
+/// #     let directory = conformance::directory("data", false);
+/// #     let mut replica = PartitionReplica::new(id, &directory, Vec::<LogEntry>::new());
+/// #     replica.assign(&conformance::assignment(id, &directory, broker, &isr, LeaderEpoch(0)));
+/// #     replica
+/// # });
+/// let read = leader.begin_read()?;
+/// assert!(!leader.is_confirmed(read)?);
+///
+/// for (follower_id, check) in leader.take_leadership_checks(now) {
+///     if follower.confirms(check) {
+///         leader.on_leadership_confirmed(follower_id, check);
+///     }
+/// }
+/// assert!(leader.is_confirmed(read)?);
+/// # Ok::<(), quorate_types::ErrorCode>(())
+/// ```
+impl<L: ReplicaLog> PartitionReplica<L> {
+    /// Begins a read when its request arrives. Concurrent reads share their checks.
+    ///
+    /// # Errors
+    /// An error of [`leader_isr`](Self::leader_isr).
+    pub fn begin_read(&mut self) -> Result<UnconfirmedRead, ErrorCode> {
+        self.leader_isr(None)?;
+        let number = self.confirmations.begin_read();
+        Ok(UnconfirmedRead(self.leadership_check(number)))
+    }
+
+    /// The checks to send now, each with its follower. Call this method after
+    /// [`begin_read`](Self::begin_read), and every few milliseconds while a read waits, because it
+    /// repeats the checks that have no echo. `now` is the time of the broker's clock.
+    pub fn take_leadership_checks(&mut self, now: MonoTime) -> Vec<(NodeId, LeadershipCheck)> {
+        let Ok(isr) = self.leader_isr(None) else {
+            return Vec::new();
+        };
+        let due = self.confirmations.take_due(now, &isr);
+        due.into_iter().map(|(id, number)| (id, self.leadership_check(number))).collect()
+    }
+
+    /// Whether this replica follows in the epoch of `check`. If so, send `check` back.
+    pub fn confirms(&self, check: LeadershipCheck) -> bool {
+        matches!(self.role, ReplicaRole::Follower(_))
+            && !self.is_offline()
+            && check == self.leadership_check(check.number)
+    }
+
+    /// Takes the echo of a check. Accept echoes only from other brokers. They may be late or
+    /// repeated.
+    pub fn on_leadership_confirmed(&mut self, follower: NodeId, check: LeadershipCheck) {
+        if check == self.leadership_check(check.number) {
+            self.confirmations.on_echo(follower, check.number);
+        }
+    }
+
+    /// Whether the entries below the high watermark now include all that were acknowledged before
+    /// the read began. There is no timeout. A log that [syncs in the
+    /// background](ReplicaLog::synced_end) may need an entry of this epoch first.
+    ///
+    /// # Errors
+    /// `NOT_LEADER_OR_FOLLOWER` if the epoch of the read has ended, `NOT_ENOUGH_REPLICAS` below the
+    /// minimum ISR, or an error of [`leader_isr`](Self::leader_isr).
+    pub fn is_confirmed(&self, UnconfirmedRead(check): UnconfirmedRead) -> Result<bool, ErrorCode> {
+        if check != self.leadership_check(check.number) {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        self.confirmations.is_confirmed(check.number, &self.leader_isr(None)?)
+    }
+
+    fn leadership_check(&self, number: u64) -> LeadershipCheck {
+        LeadershipCheck { partition: self.partition, leader_epoch: self.leader_epoch, number }
     }
 }
 

@@ -16,12 +16,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_broker::__private::store::{Hello, MAX_MESSAGE_BYTES, Peer, PeerMessage};
 use quorate_metadata::authorizer::{
     AuthorizerConfig, BROKER_RESOURCE_PREFIX, ClientAuthorizer, Principal,
 };
 use quorate_runtime::tls::ClientTls;
 use quorate_runtime::{FrameReader, FrameWriter, PeerStream};
+use quorate_store::{Hello, MAX_MESSAGE_BYTES, Peer, PeerMessage};
 use quorate_types::{Address, NodeId};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};

@@ -7,11 +7,11 @@ use std::task::{Wake, Waker};
 use std::time::Duration;
 use std::{io, thread};
 
-use quorate_broker::__private::store::{
+use quorate_metadata::PartitionId;
+use quorate_store::{
     HostedReplicas, Peer, PeerMessage, StoreError, StoreJobResult, StoreNode, StoreOutput,
     StoreRequest, StoreResponse,
 };
-use quorate_metadata::PartitionId;
 use quorate_types::{NodeId, catch_panic};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};

@@ -1,10 +1,10 @@
 //! The probes and the metrics of a store's node.
 
-use quorate_broker::__private::store::{HostedReplicas, ReplicaProgress};
 use quorate_kafka_node::metrics::{KafkaMetrics, prometheus_text};
 use quorate_node::metrics::MetricKind::Gauge;
 use quorate_node::metrics::{NodeMetrics, PrometheusText};
 use quorate_runtime::http::{HttpServer, NodeReport, serve_node};
+use quorate_store::{HostedReplicas, ReplicaProgress};
 
 use crate::RunningBroker;
 

@@ -46,7 +46,7 @@
 //!
 //! # Threads
 //!
-//! One thread drives the core of the store, which is in `quorate-broker`, and owns the connections
+//! One thread drives the core of the store, which is in `quorate-store`, and owns the connections
 //! to the other nodes. Syncs and the reads of old entries run as jobs in a pool.
 
 mod connections;
@@ -60,12 +60,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_metadata::PartitionId;
 #[doc(inline)]
-pub use quorate_broker::__private::store::{
+pub use quorate_store::{
     Entry, Freshness, MAX_ENTRY_BYTES, ReplicaProgress, StoreError, Token, WriteId,
 };
-use quorate_broker::__private::store::{HostedReplicas, StoreRequest, StoreResponse};
-use quorate_metadata::PartitionId;
+use quorate_store::{HostedReplicas, StoreRequest, StoreResponse};
 use quorate_types::Offset;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 

@@ -5,13 +5,13 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_broker::__private::store::{StoreStorage, is_log_file};
 #[cfg(feature = "http")]
 use quorate_runtime::http::HttpServer;
 use quorate_runtime::tls::ClientTls;
 use quorate_runtime::{DirectoryError, PeerStream, SocketOptions, StartError, bind_listener};
 use quorate_storage::vfs::{OsVfs, Vfs};
 use quorate_storage::{StorageError, file_names};
+use quorate_store::{StoreStorage, is_log_file};
 use quorate_types::Address;
 use tokio::sync::{Semaphore, mpsc};
 

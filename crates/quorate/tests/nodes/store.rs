@@ -21,8 +21,8 @@ use quorate::store::{
 };
 use quorate::types::{Address, NodeId, Offset};
 use quorate::{BrokerSpec, ClientSecurity, DirectoryError, HttpServer, RunningBroker, StartError};
-use quorate_broker::__private::store::Hello;
 use quorate_runtime::PeerStream;
+use quorate_store::Hello;
 use quorate_test_support::TIMEOUT;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};

@@ -14,7 +14,11 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// The oldest first.
-const RELEASES: [&str; 2] = [include_str!("releases/1.txt"), include_str!("releases/2.txt")];
+const RELEASES: [&str; 3] = [
+    include_str!("releases/1.txt"),
+    include_str!("releases/2.txt"),
+    include_str!("releases/3.txt"),
+];
 
 /// Checks the samples, and collects their current forms.
 #[derive(Default)]

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::broker::replicas::{
-    EpochEnd, FetchedData, LogEntry, LogPosition, ReplicaFetchRequest, ReplicaFetchResponse,
+    EpochEnd, FetchedData, LeadershipCheck, LogEntry, LogPosition, ReplicaFetchRequest,
+    ReplicaFetchResponse,
 };
 use quorate::metadata::PartitionId;
 use quorate::raft::rpc::*;
@@ -235,6 +236,9 @@ pub(crate) fn replicas(forms: &mut Forms) {
             ReplicaFetchResponse { request, result },
         );
     }
+
+    let check = LeadershipCheck { partition: request.partition, leader_epoch: epoch, number: 5 };
+    forms.check("LeadershipCheck", check);
 }
 
 pub(crate) fn store(forms: &mut Forms) {

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_broker::__private::store::{Peer, PeerMessage};
+use quorate_store::{Peer, PeerMessage};
 use quorate_types::{MonoTime, NodeId};
 
 use super::{Store, StoreEvent};

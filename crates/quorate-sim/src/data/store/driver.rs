@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use quorate_broker::__private::store::{
-    HostedReplicas, Peer, StoreJob, StoreJobResult, StoreNode, StoreOutput, StoreRequest,
-};
 use quorate_broker::replicas::ReplicaLog;
 use quorate_metadata::PartitionId;
+use quorate_store::{
+    HostedReplicas, Peer, StoreJob, StoreJobResult, StoreNode, StoreOutput, StoreRequest,
+};
 use quorate_types::{LeaderEpoch, MonoTime, NodeId, Offset};
 
 use super::reads::SentRead;

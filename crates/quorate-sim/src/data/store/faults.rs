@@ -4,10 +4,10 @@
 use std::io;
 use std::path::PathBuf;
 
-use quorate_broker::__private::store::{SegmentLog, StoreJob, StoreJobResult};
 use quorate_broker::replicas::{PartitionReplica, ReplicaDirectory};
 use quorate_metadata::PartitionId;
 use quorate_storage::vfs::{Vfs, replace_file};
+use quorate_store::{SegmentLog, StoreJob, StoreJobResult};
 use quorate_types::{ErrorCode, NodeId};
 
 use super::Store;

@@ -22,11 +22,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_broker::__private::store::{SegmentLog, StoreStorage, encode_write};
 use quorate_broker::replicas::{AppendedEntry, PartitionReplica};
 use quorate_controller::ControllerConfig;
 use quorate_metadata::PartitionId;
 use quorate_storage::vfs::Vfs;
+use quorate_store::{SegmentLog, StoreStorage, encode_write};
 use quorate_types::{ErrorCode, MonoTime, NodeId, Offset, WallTime};
 
 use self::connections::{Connection, Direction};

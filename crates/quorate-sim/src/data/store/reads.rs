@@ -2,10 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_broker::__private::store::{
-    Entry, Freshness, StoreError, StoreRequest, StoreResponse, Token,
-};
 use quorate_metadata::PartitionId;
+use quorate_store::{Entry, Freshness, StoreError, StoreRequest, StoreResponse, Token};
 use quorate_types::{LeaderEpoch, NodeId, Offset};
 
 use super::Store;

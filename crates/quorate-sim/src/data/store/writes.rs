@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_broker::__private::store::{StoreError, StoreRequest, StoreResponse, Token, WriteId};
 use quorate_broker::replicas::{LogEntry, ReplicaLog};
 use quorate_metadata::PartitionId;
+use quorate_store::{StoreError, StoreRequest, StoreResponse, Token, WriteId};
 use quorate_types::{LeaderEpoch, NodeId, Uuid, WallTime};
 
 use super::driver::SentRequest;

@@ -248,7 +248,7 @@ impl BrokerSpec {
         storage_config.has_offline_directory = !offline.is_empty();
         #[cfg(feature = "store")]
         if self.hosts_store {
-            quorate_broker::__private::store::StoreStorage::configure(&mut storage_config);
+            quorate_store::StoreStorage::configure(&mut storage_config);
         }
         let mut rng = os_seeded_rng();
         let now = self.clock.now();

@@ -21,18 +21,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{Buf, BufMut, Bytes};
 use quorate_types::{Offset, Uuid, WallTime};
 
-use super::codec::{GetField, Malformed, PutField};
-use super::requests::{StoreError, WriteId};
+use crate::codec::{GetField, Malformed, PutField};
+use crate::requests::{StoreError, WriteId};
 
 const WRITE: u8 = 1;
 const WRITE_HEADER_BYTES: usize = 41;
 
 const MIN_IDLE_MS: i64 = 5 * 60_000;
 const MAX_CLOCK_LEAD_MS: i64 = 60_000;
-pub(super) const MAX_WRITERS: usize = 20_000;
+pub(crate) const MAX_WRITERS: usize = 20_000;
 
 /// A smaller table forgets nobody, so most programs never depend on their clocks.
-pub(super) const MIN_WRITERS: usize = 100;
+pub(crate) const MIN_WRITERS: usize = 100;
 
 /// The data of the entry for a write that a leader appends at `now`.
 pub fn encode_write(id: WriteId, now: WallTime, data: &[u8]) -> Bytes {
@@ -45,7 +45,7 @@ pub fn encode_write(id: WriteId, now: WallTime, data: &[u8]) -> Bytes {
 
 /// The user's bytes in an entry, or `None` if the entry is not a write. A new kind of entry needs
 /// new versions of the files and of the protocol, so that no older node meets it.
-pub(super) fn user_data(entry: &[u8]) -> Option<&[u8]> {
+pub(crate) fn user_data(entry: &[u8]) -> Option<&[u8]> {
     entry.get(WRITE_HEADER_BYTES..).filter(|_| entry[0] == WRITE)
 }
 
@@ -71,7 +71,7 @@ struct LastWrite {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Writers {
+pub(crate) struct Writers {
     last_writes: BTreeMap<Uuid, LastWrite>,
     /// A writer that a leader with a fast clock has stamped comes last, and holds up no other.
     by_age: BTreeSet<(WallTime, Uuid)>,
@@ -81,7 +81,7 @@ pub(super) struct Writers {
 
 impl Writers {
     /// Returns the offset of the write with this id, or `None` if a leader may append it at `now`.
-    pub(super) fn find(&self, id: WriteId, now: WallTime) -> Result<Option<Offset>, StoreError> {
+    pub(crate) fn find(&self, id: WriteId, now: WallTime) -> Result<Option<Offset>, StoreError> {
         match self.last_writes.get(&id.writer) {
             Some(last) if id.sequence == last.id.sequence => return Ok(Some(last.offset)),
             Some(last) if id.sequence < last.id.sequence => return Err(StoreError::IdSuperseded),
@@ -99,16 +99,16 @@ impl Writers {
         Ok(None)
     }
 
-    pub(super) fn contains(&self, writer: Uuid) -> bool {
+    pub(crate) fn contains(&self, writer: Uuid) -> bool {
         self.last_writes.contains_key(&writer)
     }
 
     /// How many new writers one batch may have. In a full table, one can replace an idle writer.
-    pub(super) fn room(&self) -> usize {
+    pub(crate) fn room(&self) -> usize {
         MAX_WRITERS.saturating_sub(self.last_writes.len()).max(1)
     }
 
-    pub(super) fn apply(&mut self, offset: Offset, entry: &[u8]) {
+    pub(crate) fn apply(&mut self, offset: Offset, entry: &[u8]) {
         let Some(Ok(write)) = entry.strip_prefix(&[WRITE]).map(|mut id| get_write(&mut id, offset))
         else {
             return;
@@ -140,7 +140,7 @@ impl Writers {
         (now.0.saturating_sub(oldest.appended_at.0) >= MIN_IDLE_MS).then_some(oldest)
     }
 
-    pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, bytes: &mut Vec<u8>) {
         bytes.put_i64(self.forgotten_until.map_or(i64::MIN, |time| time.0));
         bytes.put_count(self.last_writes.len());
         for write in self.last_writes.values() {
@@ -149,7 +149,7 @@ impl Writers {
         }
     }
 
-    pub(super) fn decode(bytes: &mut Bytes) -> Result<Writers, Malformed> {
+    pub(crate) fn decode(bytes: &mut Bytes) -> Result<Writers, Malformed> {
         let forgotten_until = Some(bytes.try_get_i64()?).filter(|ms| *ms != i64::MIN).map(WallTime);
         let mut writers = Writers { forgotten_until, ..Writers::default() };
         for _ in 0..bytes.try_get_u32()? {

@@ -23,13 +23,13 @@ use quorate_storage::vfs::{OpenMode, Vfs, VfsFile};
 use quorate_types::TopicId;
 
 use super::records::RecordReader;
-use crate::replicas::store::codec::PutField;
+use crate::codec::PutField;
 
 /// `ENFILE` and `EMFILE`, which have no `ErrorKind`.
 const TOO_MANY_OPEN_FILES: [i32; 2] = [23, 24];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::replicas::store) enum LogFile {
+pub(crate) enum LogFile {
     Segment(u64),
     Range(u64, u64),
     Summary,
@@ -38,7 +38,7 @@ pub(in crate::replicas::store) enum LogFile {
 }
 
 impl LogFile {
-    pub(in crate::replicas::store) fn parse(name: &str) -> Option<(PartitionId, LogFile)> {
+    pub(crate) fn parse(name: &str) -> Option<(PartitionId, LogFile)> {
         let (partition, suffix) = name.split_once('.')?;
         let (topic, index) = partition.rsplit_once('-')?;
         let partition = PartitionId::new(TopicId(topic.parse().ok()?), index.parse().ok()?);
@@ -77,7 +77,7 @@ pub fn is_log_file(name: &str) -> bool {
 
 /// The files of one log. Each error names its file.
 #[derive(Debug, Clone)]
-pub(in crate::replicas::store) struct LogFiles {
+pub(crate) struct LogFiles {
     pub vfs: Arc<dyn Vfs>,
     pub directory: PathBuf,
     pub partition: PartitionId,
@@ -85,7 +85,7 @@ pub(in crate::replicas::store) struct LogFiles {
 }
 
 impl LogFiles {
-    pub(in crate::replicas::store) fn path(&self, file: LogFile) -> PathBuf {
+    pub(crate) fn path(&self, file: LogFile) -> PathBuf {
         self.directory.join(file.name(self.partition))
     }
 
@@ -173,7 +173,7 @@ impl LogFiles {
 
     /// Durably deletes or quarantines all files. The range goes after the segments, so what a crash
     /// leaves of a long log is damaged, and never a log that passes for complete.
-    pub(in crate::replicas::store) fn remove_all(&mut self, keeps_bytes: bool) -> io::Result<()> {
+    pub(crate) fn remove_all(&mut self, keeps_bytes: bool) -> io::Result<()> {
         if self.existing.is_empty() {
             return Ok(());
         }
@@ -224,7 +224,8 @@ pub(super) fn sync_directory(vfs: &dyn Vfs, directory: &Path) -> io::Result<()> 
     })
 }
 
-/// Gives an error the kind that says [what goes offline](crate::replicas::ReplicaLog#errors).
+/// Gives an error the kind that says
+/// [what goes offline](quorate_broker::replicas::ReplicaLog#errors).
 fn classify(path: &Path, error: io::Error) -> io::Error {
     let lacks_descriptor =
         error.raw_os_error().is_some_and(|code| TOO_MANY_OPEN_FILES.contains(&code));

@@ -13,12 +13,12 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorate_broker::replicas::{LogEntry, LogPosition};
 use quorate_storage::vfs::{VfsFile, read_full};
 use quorate_types::Offset;
 
-use crate::replicas::store::codec::{GetField, Malformed, PutField};
-use crate::replicas::store::history::LogHistory;
-use crate::replicas::{LogEntry, LogPosition};
+use crate::codec::{GetField, Malformed, PutField};
+use crate::history::LogHistory;
 
 const FORMAT_VERSION: u16 = 1;
 const PREFIX_BYTES: usize = 8;

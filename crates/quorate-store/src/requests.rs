@@ -124,7 +124,7 @@ pub enum StoreError {
 
 impl StoreError {
     /// Translates the error of a leader that has refused a request before any append.
-    pub(super) fn of_leader(error: ErrorCode) -> StoreError {
+    pub(crate) fn of_leader(error: ErrorCode) -> StoreError {
         match error {
             ErrorCode::NotEnoughReplicas => StoreError::NotEnoughReplicas,
             _ => StoreError::NotLeader,

@@ -1,41 +1,44 @@
 //! What a log knows of all its entries, including those that it has trimmed.
 
 use bytes::{Buf, BufMut, Bytes};
+use quorate_broker::replicas::{LogEntry, LogPosition};
 use quorate_types::{LeaderEpoch, Offset};
 
-use super::codec::{GetField, Malformed, PutField};
-use super::writers::Writers;
-use crate::replicas::{LogEntry, LogPosition};
+use crate::codec::{GetField, Malformed, PutField};
+use crate::writers::Writers;
 
 const VERSION: u8 = 1;
 
 /// The epochs and the writers of the entries before an offset. Each segment begins with the history
 /// of the earlier segments, and a follower that skips trimmed entries receives their history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct LogHistory {
+pub(crate) struct LogHistory {
     end: Offset,
     /// The first offset of each epoch, in ascending order. A token is judged by them.
     epochs: Vec<(LeaderEpoch, Offset)>,
-    pub(super) writers: Writers,
+    pub(crate) writers: Writers,
 }
 
 impl LogHistory {
     /// The history for a log that begins at `start`, and knows nothing else.
-    pub(super) fn before(start: LogPosition) -> LogHistory {
+    pub(crate) fn before(start: LogPosition) -> LogHistory {
         let epochs = Vec::from_iter(start.last_epoch.map(|epoch| (epoch, Offset::ZERO)));
         LogHistory { end: start.offset, epochs, writers: Writers::default() }
     }
 
-    pub(super) fn end(&self) -> LogPosition {
+    pub(crate) fn end(&self) -> LogPosition {
         LogPosition { offset: self.end, last_epoch: self.epochs.last().map(|(epoch, _)| *epoch) }
     }
 
-    pub(super) fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+    pub(crate) fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         let count = self.epochs.partition_point(|(_, first)| *first <= offset);
         self.epochs[..count].last().map(|(epoch, _)| *epoch).filter(|_| offset < self.end)
     }
 
-    pub(super) fn apply(&mut self, entry: &LogEntry) {
+    pub(crate) fn apply(&mut self, entry: &LogEntry) {
+        assert_eq!(entry.offset, self.end, "an entry does not continue the log");
+        assert!(self.end().last_epoch <= Some(entry.epoch), "the epochs of a log decrease");
+
         if self.end().last_epoch != Some(entry.epoch) {
             self.epochs.push((entry.epoch, entry.offset));
         }
@@ -43,7 +46,7 @@ impl LogHistory {
         self.end = entry.end;
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![VERSION];
         bytes.put_i64(self.end.0);
         bytes.put_count(self.epochs.len());
@@ -55,7 +58,7 @@ impl LogHistory {
         bytes
     }
 
-    pub(super) fn decode(mut bytes: Bytes) -> Result<LogHistory, Malformed> {
+    pub(crate) fn decode(mut bytes: Bytes) -> Result<LogHistory, Malformed> {
         if bytes.try_get_u8()? != VERSION {
             return Err(Malformed);
         }

@@ -7,16 +7,16 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_types::{Backoff, ErrorCode, LeaderEpoch, MonoTime};
-
-use super::history::LogHistory;
-use super::log::SegmentLog;
-use super::messages::{Body, Fetch, Peer, entry_bytes};
-use super::round::Round;
-use crate::replicas::{
+use quorate_broker::replicas::{
     FetchedData, FollowedLeader, NeededSnapshot, PartitionReplica, ReplicaFetchRequest,
     ReplicaFetchResponse, ReplicaLog,
 };
+use quorate_types::{Backoff, ErrorCode, MonoTime};
+
+use crate::history::LogHistory;
+use crate::log::SegmentLog;
+use crate::messages::{Body, Fetch, Peer, entry_bytes};
+use crate::round::Round;
 
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(10);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -25,9 +25,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 const SMALL_RESPONSE_BYTES: usize = 256 << 10;
 
 #[derive(Debug)]
-pub(super) struct Follower {
+pub(crate) struct Follower {
     pub leader: FollowedLeader,
-    pub epoch: LeaderEpoch,
     responses: VecDeque<(ReplicaFetchResponse, Bytes)>,
     sent: Option<ReplicaFetchRequest>,
     retry_at: Option<MonoTime>,
@@ -37,10 +36,9 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    pub(super) fn new(leader: FollowedLeader, epoch: LeaderEpoch) -> Follower {
+    pub(crate) fn new(leader: FollowedLeader) -> Follower {
         Follower {
             leader,
-            epoch,
             responses: VecDeque::new(),
             sent: None,
             retry_at: None,
@@ -49,24 +47,25 @@ impl Follower {
         }
     }
 
-    pub(super) fn on_connected(&mut self) {
+    pub(crate) fn on_connected(&mut self) {
         self.sent = None;
         self.has_caught_up = false;
     }
 
-    pub(super) fn on_response(&mut self, response: ReplicaFetchResponse, history: Bytes) {
+    pub(crate) fn on_response(&mut self, response: ReplicaFetchResponse, history: Bytes) {
         if self.sent == Some(response.request) {
             self.responses.push_back((response, history));
         }
     }
 
-    pub(super) fn advance(
+    pub(crate) fn advance(
         &mut self,
         replica: &mut PartitionReplica<SegmentLog>,
         round: &mut Round,
     ) {
         while let Some((response, history)) = self.responses.pop_front() {
-            if needs_disk(replica.log(), &response) && !round.may_block() {
+            if needs_disk(replica.log(), &response) && !round.is_in_job() {
+                round.request_job();
                 return self.responses.push_front((response, history));
             }
             self.apply_response(replica, response, history, round);
@@ -84,6 +83,7 @@ impl Follower {
             }
         }
 
+        debug_assert_eq!(replica.log().synced_end(), Some(request.offset), "an unsynced fetch");
         self.sent = Some(request);
         self.retry_at = None;
         let needs_response = !self.leader.is_in_isr;

@@ -3,13 +3,13 @@
 use std::io;
 use std::path::Path;
 
+use quorate_broker::replicas::conformance::ReplicaLogSuite;
+use quorate_broker::replicas::{LogEntry, LogPosition};
 use quorate_storage::vfs::{OpenMode, OsVfs};
 use quorate_types::Rng;
 
 use super::*;
-use crate::replicas::conformance::ReplicaLogSuite;
-use crate::replicas::store::log::{LogFile, LogFiles};
-use crate::replicas::{LogEntry, LogPosition};
+use crate::log::{LogFile, LogFiles};
 
 fn open_in(vfs: Arc<dyn Vfs>, directory: &Path, was_clean: bool) -> io::Result<SegmentLog> {
     vfs.create_dir_all(directory)?;

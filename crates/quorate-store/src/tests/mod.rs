@@ -10,19 +10,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_broker::__private::store::LogDescription;
+use quorate_broker::replicas::{ReplicaDirectory, ReplicaLog, ReplicaStorage, conformance};
 use quorate_metadata::{ConfigValues, PartitionId};
 use quorate_storage::vfs::{Crash, MemVfs, Vfs};
-use quorate_types::{LeaderEpoch, MonoTime, NodeId, Offset, Uuid, WallTime};
+use quorate_types::{LeaderEpoch, MonoTime, NodeId, Offset, TopicId, Uuid, WallTime};
 
-use super::exports::*;
-use crate::replicas::{ReplicaDirectory, ReplicaLog, ReplicaStorage, conformance};
-use crate::testing::partition_id;
+use crate::*;
 
 const A: i32 = 1;
 const B: i32 = 2;
 const C: i32 = 3;
 
 type Outcome = Result<StoreResponse, StoreError>;
+
+fn partition_id(topic: u8, index: i32) -> PartitionId {
+    PartitionId::new(TopicId(Uuid::from_bytes([topic; 16])), index)
+}
 
 fn partition() -> PartitionId {
     partition_id(1, 0)
@@ -194,6 +198,10 @@ impl Cluster {
     fn log<T>(&mut self, id: i32, read: impl FnOnce(&SegmentLog) -> T) -> T {
         let replicas = self.node(id).storage.replicas();
         replicas.with_replica(partition(), |replica| read(replica.log())).unwrap()
+    }
+
+    fn describe_log(&mut self, id: i32) -> LogDescription {
+        self.node(id).storage.replicas().get(partition()).unwrap().lock().describe_log()
     }
 
     fn end(&mut self, id: i32) -> i64 {

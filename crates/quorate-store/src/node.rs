@@ -13,13 +13,13 @@ use parking_lot::Mutex;
 use quorate_metadata::PartitionId;
 use quorate_types::{MonoTime, NodeId, WallTime};
 
-use super::copies::CopyQueue;
-use super::log::{FinishedSync, LogSync};
-use super::messages::{Body, Peer, PeerMessage, PeerProtocolError};
-use super::replica::{Input, StoreReplica};
-use super::requests::{StoreError, StoreRequest, StoreResponse};
-use super::round::{POLL_INTERVAL, Round};
-use super::storage::HostedReplicas;
+use crate::copies::CopyQueue;
+use crate::log::{FinishedSync, LogSync};
+use crate::messages::{Body, Peer, PeerMessage, PeerProtocolError};
+use crate::replica::{Input, StoreReplica};
+use crate::requests::{StoreError, StoreRequest, StoreResponse};
+use crate::round::{POLL_INTERVAL, Round};
+use crate::storage::HostedReplicas;
 
 /// Each job keeps a file open. At this number, further replicas wait.
 const MAX_JOBS: usize = 256;
@@ -72,10 +72,6 @@ enum JobResult {
 }
 
 impl StoreJob {
-    pub(super) fn sync(partition: PartitionId, sync: LogSync) -> StoreJob {
-        StoreJob(Job::Sync(partition, sync))
-    }
-
     /// Whether the job only syncs a log.
     pub fn is_sync(&self) -> bool {
         matches!(self.0, Job::Sync(..))
@@ -118,7 +114,7 @@ pub struct StoreNode {
 }
 
 impl StoreNode {
-    /// Creates the node for the replicas of a [`StoreStorage`](super::storage::StoreStorage).
+    /// Creates the node for the replicas of a [`StoreStorage`](crate::storage::StoreStorage).
     pub fn new(replicas: HostedReplicas) -> StoreNode {
         StoreNode {
             replicas,
@@ -186,7 +182,9 @@ impl StoreNode {
             }
             JobResult::Round(round) => {
                 let partition = round.partition;
-                self.slots.entry(partition).or_default().is_in_job = false;
+                let slot = self.slots.entry(partition).or_default();
+                assert!(slot.is_in_job, "{partition} has run in two jobs at once");
+                slot.is_in_job = false;
                 self.finish_round(round);
                 partition
             }
@@ -205,7 +203,7 @@ impl StoreNode {
     pub fn drive(&mut self, now: MonoTime, wall: WallTime) {
         for round in self.replicas.take_changes() {
             self.schedule(round.partition);
-            self.emit(round.outputs);
+            self.emit(round);
         }
         while let Some(&(at, partition)) = self.timers.first()
             && at <= now
@@ -272,13 +270,12 @@ impl StoreNode {
             return self.finish_round(round);
         }
         slot.is_in_job = true;
-        let job = StoreJob(Job::Round(replica.clone(), inputs, round.in_job()));
-        self.emit(vec![StoreOutput::Run(job)]);
+        self.start_job(Job::Round(replica.clone(), inputs, round.in_job()));
     }
 
     fn finish_round(&mut self, round: Round) {
-        let Round { partition, outputs, needs_job, deadline, .. } = round;
-        self.emit(outputs);
+        let Round { partition, needs_job, deadline, .. } = round;
+        self.emit(round);
         if needs_job {
             self.schedule(partition);
         }
@@ -301,24 +298,32 @@ impl StoreNode {
         }
     }
 
-    fn emit(&mut self, outputs: Vec<StoreOutput>) {
-        for output in outputs {
-            match output {
-                StoreOutput::Send { to: Peer::Leader(leader), message, is_copy: true } => {
-                    self.copies.entry(leader).or_default().push(message);
-                    continue;
-                }
-                StoreOutput::Send { to: Peer::Leader(leader), ref message, .. } => {
-                    if let (Body::Fetch(_), Some(copies)) =
-                        (&message.body, self.copies.get_mut(&leader))
-                    {
-                        copies.cancel(message.partition);
-                    }
-                }
-                StoreOutput::Run(_) => self.job_count += 1,
-                StoreOutput::Send { .. } | StoreOutput::Respond { .. } => {}
-            }
-            self.outputs.push_back(output);
+    fn start_job(&mut self, job: Job) {
+        self.job_count += 1;
+        self.outputs.push_back(StoreOutput::Run(StoreJob(job)));
+    }
+
+    fn emit(&mut self, round: Round) {
+        for (to, message, is_copy) in round.messages {
+            self.send(to, message, is_copy);
         }
+        if let Some(sync) = round.sync {
+            self.start_job(Job::Sync(round.partition, sync));
+        }
+        for (request, result) in round.responses {
+            self.outputs.push_back(StoreOutput::Respond { request, result });
+        }
+    }
+
+    fn send(&mut self, to: Peer, message: PeerMessage, is_copy: bool) {
+        if let Peer::Leader(leader) = to {
+            if is_copy {
+                return self.copies.entry(leader).or_default().push(message);
+            }
+            if let (Body::Fetch(_), Some(copies)) = (&message.body, self.copies.get_mut(&leader)) {
+                copies.cancel(message.partition);
+            }
+        }
+        self.outputs.push_back(StoreOutput::Send { to, message, is_copy });
     }
 }

@@ -8,20 +8,21 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_types::{ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset};
-
-use super::log::SegmentLog;
-use super::messages::{Body, Fetch, Peer};
-use super::requests::{MAX_ENTRY_BYTES, StoreError, StoreResponse, Token, WriteId};
-use super::round::{Caller, POLL_INTERVAL, Round};
-use super::writers::encode_write;
-use crate::replicas::{
+use quorate_broker::__private::store::{ReplicaAccess, can_commit, do_logs_match};
+use quorate_broker::replicas::{
     FetchedData, PartitionReplica, ReplicaFetchRequest, ReplicaFetchResponse, ReplicaLog, SharedIsr,
 };
+use quorate_types::{ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset};
+
+use crate::log::SegmentLog;
+use crate::messages::{Body, Fetch, Peer};
+use crate::requests::{MAX_ENTRY_BYTES, StoreError, StoreResponse, Token, WriteId};
+use crate::round::{Caller, POLL_INTERVAL, Round};
+use crate::writers::encode_write;
 
 /// A batch is full once it has this size. Its last write can nearly double it.
 const BATCH_BYTES: usize = MAX_ENTRY_BYTES;
-pub(super) const MAX_BATCH_WRITES: usize = 4096;
+pub(crate) const MAX_BATCH_WRITES: usize = 4096;
 
 /// The size of a response with old entries.
 const COPY_BYTES: usize = 1 << 20;
@@ -30,16 +31,16 @@ const COPY_BYTES: usize = 1 << 20;
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
-pub(super) struct PendingWrite {
+pub(crate) struct PendingWrite {
     pub caller: Caller,
     pub id: WriteId,
     pub data: Bytes,
 }
 
 #[derive(Debug)]
-pub(super) struct Leader {
+pub(crate) struct Leader {
     pub isr: SharedIsr,
-    pub epoch: LeaderEpoch,
+    epoch: LeaderEpoch,
     epoch_start: Offset,
     queued: VecDeque<PendingWrite>,
     /// The writes that are in the log, and wait for their commit.
@@ -50,7 +51,7 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    pub(super) fn new(isr: SharedIsr) -> Leader {
+    pub(crate) fn new(isr: SharedIsr) -> Leader {
         Leader {
             epoch: isr.leader_epoch(),
             epoch_start: isr.epoch_start(),
@@ -62,23 +63,22 @@ impl Leader {
         }
     }
 
-    pub(super) fn on_write(&mut self, log: &SegmentLog, write: PendingWrite, round: &mut Round) {
+    pub(crate) fn on_write(&mut self, log: &SegmentLog, write: PendingWrite, round: &mut Round) {
         if self.needs_append(log, &write, round) {
             self.queued.push_back(write);
         }
     }
 
-    pub(super) fn on_fetch(
+    pub(crate) fn on_fetch(
         &mut self,
         replica: &mut PartitionReplica<SegmentLog>,
         mut fetch: Fetch,
         round: &mut Round,
     ) {
         let follower = fetch.request.follower;
-        match replica.begin_fetch(round.now, fetch.request).wait {
-            Ok(wait) => {
-                // The logs do not match.
-                fetch.needs_response |= wait.is_none();
+        match do_logs_match(replica.begin_fetch(round.now, fetch.request)) {
+            Ok(do_match) => {
+                fetch.needs_response |= !do_match;
                 self.fetches.insert(follower, fetch);
             }
             Err(error) => {
@@ -88,7 +88,7 @@ impl Leader {
         }
     }
 
-    pub(super) fn advance(
+    pub(crate) fn advance(
         &mut self,
         replica: &mut PartitionReplica<SegmentLog>,
         round: &mut Round,
@@ -96,6 +96,10 @@ impl Leader {
         self.append_batch(replica, round);
         self.commit_earlier_epochs(replica, round);
         self.serve_fetches(replica, round);
+
+        // Rule 1 of the store. An earlier leader may have committed the entries before this epoch.
+        let synced_end = replica.log().synced_end().unwrap_or_default().max(self.epoch_start);
+        debug_assert!(self.isr.high_watermark() <= synced_end, "an unsynced entry is committed");
         self.acknowledge_commits(round);
 
         while self.queued.front().is_some_and(|write| !round.keep_waiting(write.caller)) {
@@ -107,7 +111,7 @@ impl Leader {
     }
 
     /// Ends the epoch, and responds to everybody who waits.
-    pub(super) fn stop(mut self, round: &mut Round) {
+    pub(crate) fn stop(mut self, round: &mut Round) {
         self.acknowledge_commits(round);
         for (caller, _) in self.appended {
             round.fail(caller, StoreError::LeaderChanged);
@@ -125,6 +129,7 @@ impl Leader {
         match log.history().writers.find(write.id, round.wall) {
             Ok(None) => return true,
             Ok(Some(offset)) => {
+                assert!(offset < log.end(), "the log remembers a write that it has truncated");
                 let epoch = log.epoch_at(offset).unwrap_or(self.epoch);
                 let token = Token { partition: round.partition, offset, epoch };
                 self.appended.push((write.caller, token));
@@ -147,14 +152,18 @@ impl Leader {
         }
 
         let has_batch = replica.log().end() > self.isr.high_watermark().max(self.epoch_start);
-        if has_batch || (replica.log().is_segment_full() && !round.may_block()) {
+        if has_batch {
             return;
+        }
+        if replica.log().is_segment_full() && !round.is_in_job() {
+            return round.request_job();
         }
 
         let batch = self.take_batch(replica.log(), round);
         let entries = batch.iter().map(|write| encode_write(write.id, round.wall, &write.data));
         match replica.append_all(entries) {
             Ok(entries) => {
+                assert_eq!(entries.len(), batch.len(), "each write has one entry");
                 let partition = round.partition;
                 let token = |offset| Token { partition, offset, epoch: self.epoch };
                 let waiters = batch.iter().zip(entries);
@@ -203,13 +212,13 @@ impl Leader {
     /// Rule 5 of the store. After a refusal, the next poll tries again.
     fn commit_earlier_epochs(&self, replica: &mut PartitionReplica<SegmentLog>, round: &mut Round) {
         let end = replica.log().end();
-        if end == self.epoch_start
-            && self.isr.high_watermark() < end
-            && self.isr.update(|isr| isr.check_append(true)).is_ok()
-            && (!replica.log().is_segment_full() || round.may_block())
-        {
-            let _ = replica.append_empty();
+        if end != self.epoch_start || self.isr.high_watermark() >= end || !can_commit(&self.isr) {
+            return;
         }
+        if replica.log().is_segment_full() && !round.is_in_job() {
+            return round.request_job();
+        }
+        let _ = replica.append_empty();
     }
 
     fn serve_fetches(&mut self, replica: &mut PartitionReplica<SegmentLog>, round: &mut Round) {
@@ -226,7 +235,8 @@ impl Leader {
             // This process has just appended the uncommitted entries, so the page cache has them.
             let offset = fetch.request.offset;
             let is_recent = offset >= high_watermark.max(self.epoch_start);
-            if !is_recent && offset != replica.log().end() && !round.may_block() {
+            if !is_recent && offset != replica.log().end() && !round.is_in_job() {
+                round.request_job();
                 return true;
             }
 
@@ -281,7 +291,7 @@ fn respond(
     keeps_waiting
 }
 
-pub(super) fn refuse_fetch(request: ReplicaFetchRequest, error: ErrorCode, round: &mut Round) {
+pub(crate) fn refuse_fetch(request: ReplicaFetchRequest, error: ErrorCode, round: &mut Round) {
     let response = ReplicaFetchResponse { request, result: Err(error) };
     round.send(Peer::Follower(request.follower), Body::Fetched(response, Bytes::new()), false);
 }

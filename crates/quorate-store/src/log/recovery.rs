@@ -12,21 +12,18 @@
 use std::collections::VecDeque;
 use std::io;
 
+use quorate_broker::replicas::{LogPosition, ReplicaLog};
 use quorate_storage::vfs::{OpenMode, read_full};
 use quorate_types::Offset;
 
 use super::{LogFile, LogFiles, Segment, SegmentLog, Tail};
-use crate::replicas::{LogPosition, ReplicaLog};
 
 const SCAN_CHUNK_BYTES: usize = 1 << 20;
 const WHOLE_SEGMENT: Offset = Offset(i64::MAX);
 
 impl SegmentLog {
     /// Damage is an error of the kind `InvalidData`, and only adds its mark to the files.
-    pub(in crate::replicas::store) fn open(
-        files: &mut LogFiles,
-        was_closed_cleanly: bool,
-    ) -> io::Result<SegmentLog> {
+    pub(crate) fn open(files: &mut LogFiles, was_closed_cleanly: bool) -> io::Result<SegmentLog> {
         SegmentLog::recover(files, was_closed_cleanly).inspect_err(|error| {
             if error.kind() == io::ErrorKind::InvalidData {
                 files.mark_as_damaged();

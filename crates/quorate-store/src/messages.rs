@@ -7,13 +7,13 @@
 //! No message names its sender. The connection does, so nobody can fetch in another node's name.
 
 use bytes::{Buf, BufMut, Bytes};
+use quorate_broker::replicas::{
+    EpochEnd, FetchedData, LogEntry, LogPosition, ReplicaFetchRequest, ReplicaFetchResponse,
+};
 use quorate_metadata::PartitionId;
 use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset};
 
-use super::codec::{GetField, Malformed, PutField};
-use crate::replicas::{
-    EpochEnd, FetchedData, LogEntry, LogPosition, ReplicaFetchRequest, ReplicaFetchResponse,
-};
+use crate::codec::{GetField, Malformed, PutField};
 
 /// The size of the largest frame.
 pub const MAX_MESSAGE_BYTES: usize = 16 << 20;
@@ -97,14 +97,14 @@ impl Hello {
 /// A message about one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerMessage {
-    pub(super) partition: PartitionId,
-    pub(super) body: Body,
+    pub(crate) partition: PartitionId,
+    pub(crate) body: Body,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Body {
+pub(crate) enum Body {
     Fetch(Fetch),
-    /// A response with the [history](super::history) before the leader's start, if it names that
+    /// A response with the [history](crate::history) before the leader's start, if it names that
     /// start. After a response without entries, the fetch keeps waiting.
     Fetched(ReplicaFetchResponse, Bytes),
     /// The leader asks whether the follower still follows it in this epoch.
@@ -113,7 +113,7 @@ pub(super) enum Body {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Fetch {
+pub(crate) struct Fetch {
     pub request: ReplicaFetchRequest,
     /// The high watermark that the follower knows.
     pub high_watermark: Offset,
@@ -122,7 +122,7 @@ pub(super) struct Fetch {
 }
 
 impl Body {
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let data_bytes = match self {
             Body::Fetched(response, history) => entry_bytes(response) + history.len(),
             Body::Fetch(_) | Body::Confirm(..) | Body::Confirmed(..) => 0,
@@ -130,13 +130,13 @@ impl Body {
         OVERHEAD_BYTES + data_bytes
     }
 
-    pub(super) fn is_for_leader(&self) -> bool {
+    pub(crate) fn is_for_leader(&self) -> bool {
         matches!(self, Body::Fetch(_) | Body::Confirmed(..))
     }
 }
 
 /// About the memory of the entries in a response.
-pub(super) fn entry_bytes(response: &ReplicaFetchResponse) -> usize {
+pub(crate) fn entry_bytes(response: &ReplicaFetchResponse) -> usize {
     let Ok(FetchedData::Entries { entries, .. }) = &response.result else {
         return 0;
     };

@@ -1,7 +1,7 @@
 //! When a log forgets a writer, and which ids it refuses then.
 
 use super::*;
-use crate::replicas::store::writers::{MAX_WRITERS, MIN_WRITERS, Writers};
+use crate::writers::{MAX_WRITERS, MIN_WRITERS, Writers};
 
 const MINUTE: i64 = 60_000;
 

@@ -1,19 +1,29 @@
 //! For each rule of the store, a history in which a simpler rule fails.
 
-use quorate_metadata::ConfigResource;
+use quorate_engine::ReplicatedState;
+use quorate_metadata::{ConfigKind, ConfigResource, MetadataImage, MetadataStateMachine};
+use quorate_protocol::records::{ConfigRecord, VersionedRecord};
 use quorate_storage::vfs::OpenMode;
 
 use super::*;
-use crate::replicas::store::messages::Body;
-use crate::testing::TestMetadataLog;
+use crate::messages::Body;
 
 const NOTHING: [Bytes; 0] = [];
 
 fn with_retention(isr: &[i32], bytes: &str) -> Cluster {
-    let mut log = TestMetadataLog::new();
-    log.add_topic(1, "t").set_topic_config("t", "retention.bytes", bytes);
+    let record = ConfigRecord {
+        resource_type: ConfigKind::TOPIC.0,
+        resource_name: "t".to_owned(),
+        name: "retention.bytes".to_owned(),
+        value: Some(bytes.to_owned()),
+        ..Default::default()
+    };
+    let record = VersionedRecord { version: 0, data: record.into() };
+    let mut image = MetadataImage::default();
+    MetadataStateMachine::apply(&mut image, &record, Offset::ZERO).unwrap();
+
     let mut cluster = Cluster::new(isr);
-    cluster.configs = log.image.configs().values(&ConfigResource::topic("t"));
+    cluster.configs = image.configs().values(&ConfigResource::topic("t"));
     cluster.elect(isr);
     cluster
 }
@@ -472,33 +482,24 @@ fn damage_takes_only_its_replica_offline() {
     node.files.open(salvage.as_ref(), OpenMode::Write).unwrap();
     cluster.kill(A);
     idle.directory = cluster.node(A).directory.clone();
-    idle.description = Some(Arc::default());
     cluster.node(A).storage.assign(&idle).unwrap();
-    assert!(!idle.description.unwrap().get().unwrap().is_durable);
+    assert!(!cluster.describe_log(A).is_durable);
 }
 
 #[test]
-fn a_log_is_described_as_durable_before_assign_returns() {
+fn a_log_is_described_as_durable_after_a_power_failure() {
     let mut cluster = Cluster::new(&[A]);
     cluster.commit(A, id(1, 1), "x");
     cluster.cut_power(A);
 
-    let node = cluster.node(A);
-    let mut idle =
-        conformance::assignment(partition(), &node.directory, NodeId(A), &[], LeaderEpoch(1));
-    idle.description = Some(Arc::default());
-    node.storage.assign(&idle).unwrap();
-    let log = idle.description.as_ref().unwrap().get().unwrap();
+    cluster.assign(A, &[]);
+    let log = cluster.describe_log(A);
     assert!(log.is_durable && log.last_epochs[0].end == Offset(1));
     assert!(log.max_unsynced_entries > 0);
 
     // Deleted files must not pass for the loss of an unsynced batch.
-    let node = cluster.node(B);
-    let mut idle =
-        conformance::assignment(partition(), &node.directory, NodeId(B), &[], LeaderEpoch(1));
-    idle.description = Some(Arc::default());
-    node.storage.assign(&idle).unwrap();
-    assert_eq!(idle.description.unwrap().get().unwrap().max_unsynced_entries, 0);
+    cluster.assign(B, &[]);
+    assert_eq!(cluster.describe_log(B).max_unsynced_entries, 0);
 }
 
 #[test]

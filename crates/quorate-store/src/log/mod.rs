@@ -22,19 +22,19 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use quorate_broker::replicas::{LogEntry, LogPosition, ReplicaLog};
 use quorate_storage::vfs::OpenMode;
 use quorate_types::{LeaderEpoch, Offset};
 
 pub use self::files::is_log_file;
-pub(super) use self::files::{LogFile, LogFiles};
+pub(crate) use self::files::{LogFile, LogFiles};
 use self::records::{
     ENTRY_OVERHEAD, INDEX_INTERVAL, RecordReader, SegmentHeader, SegmentIndex, put_entry,
 };
 use self::sync::UnsyncedFile;
-pub(super) use self::sync::{FinishedSync, LogSync};
-use super::history::LogHistory;
-use super::requests::MAX_ENTRY_BYTES;
-use crate::replicas::{LogEntry, LogPosition, ReplicaLog};
+pub(crate) use self::sync::{FinishedSync, LogSync};
+use crate::history::LogHistory;
+use crate::requests::MAX_ENTRY_BYTES;
 
 /// A segment has an eighth of the log's size, within these limits. So a lower retention can free
 /// most of any log, and the scan after a crash is short.
@@ -96,33 +96,33 @@ pub struct SegmentLog {
 }
 
 impl SegmentLog {
-    pub(super) fn history(&self) -> &LogHistory {
+    pub(crate) fn history(&self) -> &LogHistory {
         &self.tail.history
     }
 
-    pub(super) fn shared_bytes(&self) -> Arc<AtomicU64> {
+    pub(crate) fn shared_bytes(&self) -> Arc<AtomicU64> {
         self.bytes.clone()
     }
 
-    pub(super) fn set_max_segment_bytes(&mut self, bytes: u64) {
+    pub(crate) fn set_max_segment_bytes(&mut self, bytes: u64) {
         self.max_segment_bytes = bytes;
     }
 
-    pub(super) fn set_next_history(&mut self, history: LogHistory) {
+    pub(crate) fn set_next_history(&mut self, history: LogHistory) {
         self.next_history = Some(history);
     }
 
-    pub(super) fn mark_as_damaged(&mut self) {
+    pub(crate) fn mark_as_damaged(&mut self) {
         self.files.mark_as_damaged();
     }
 
     /// The files, which the log must not use any more.
-    pub(super) fn files(&self) -> LogFiles {
+    pub(crate) fn files(&self) -> LogFiles {
         self.files.clone()
     }
 
     /// The history of the entries before the start.
-    pub(super) fn read_first_history(&self) -> io::Result<LogHistory> {
+    pub(crate) fn read_first_history(&self) -> io::Result<LogHistory> {
         let first = self.segment_of(self.start().offset);
         if first.start.offset == Offset::ZERO {
             return Ok(LogHistory::default());
@@ -134,7 +134,7 @@ impl SegmentLog {
     }
 
     /// Whether the next append begins a segment, which takes syncs.
-    pub(super) fn is_segment_full(&self) -> bool {
+    pub(crate) fn is_segment_full(&self) -> bool {
         let Some(&(_, header_bytes)) = self.tail.index.first() else {
             return false;
         };
@@ -146,7 +146,7 @@ impl SegmentLog {
 
     /// The latest start up to `limit` that keeps at least `retention_bytes`, if that removes a
     /// segment.
-    pub(super) fn start_for_retention(
+    pub(crate) fn start_for_retention(
         &self,
         retention_bytes: u64,
         limit: Offset,
@@ -165,7 +165,7 @@ impl SegmentLog {
     }
 
     /// The job that makes the current entries durable, unless they are.
-    pub(super) fn begin_sync(&mut self) -> io::Result<Option<LogSync>> {
+    pub(crate) fn begin_sync(&mut self) -> io::Result<Option<LogSync>> {
         if self.synced_end == self.end() {
             return Ok(None);
         }
@@ -178,12 +178,13 @@ impl SegmentLog {
         }))
     }
 
-    pub(super) fn complete_sync(&mut self, FinishedSync(sync): FinishedSync) {
+    pub(crate) fn complete_sync(&mut self, FinishedSync(sync): FinishedSync) {
         // A truncation closes the file. The offsets of an earlier sync may name other entries now.
         if !self.unsynced.as_ref().is_some_and(|file| Arc::ptr_eq(file, &sync.file)) {
             return;
         }
 
+        debug_assert!(sync.end <= self.end(), "a sync counts across a truncation");
         self.synced_end = self.synced_end.max(sync.end);
         self.has_unsynced_names &= sync.directory.is_none();
         if self.synced_end == self.end() {
@@ -193,13 +194,13 @@ impl SegmentLog {
 
     /// Closes the last segment if only the sync of the directory is missing. That sync needs a
     /// descriptor, and the logs that wait for it could otherwise hold all descriptors for ever.
-    pub(super) fn close_if_synced(&mut self) {
+    pub(crate) fn close_if_synced(&mut self) {
         self.unsynced.take_if(|file| file.is_synced(self.tail.bytes));
     }
 
     /// Saves the next start the scan of the last segment. The summary is not synced, because a
     /// start without it is only slower.
-    pub(super) fn write_summary(&mut self) -> io::Result<()> {
+    pub(crate) fn write_summary(&mut self) -> io::Result<()> {
         if self.tail.bytes < MIN_SUMMARIZED_BYTES {
             return Ok(());
         }
@@ -273,6 +274,7 @@ impl SegmentLog {
 
     /// Rule 4.
     fn cut_tail(&mut self, bytes: u64) -> io::Result<()> {
+        assert!(bytes <= self.tail.bytes, "a cut would extend a segment");
         let tail = self.open_tail()?;
         let name = LogFile::Segment(self.last_number);
         tail.file.truncate(bytes).map_err(|error| self.files.error(name, error))?;
@@ -281,6 +283,7 @@ impl SegmentLog {
 
     /// Renames the range. The caller syncs the directory.
     fn set_range(&mut self, first: u64, last: u64) -> io::Result<()> {
+        assert!((self.first_number()..=last).contains(&first), "a range has a deleted segment");
         let current = LogFile::Range(self.first_number(), self.last_number);
         self.has_unsynced_names = true;
         self.files.rename(current, LogFile::Range(first, last))
@@ -299,6 +302,7 @@ impl SegmentLog {
             self.files.sync_directory()?;
         }
 
+        assert_eq!(self.synced_end, self.end(), "a segment begins after an unsynced one");
         let header = SegmentHeader { start: history.end(), ..self.next_header() };
         let number = self.last_number + 1;
         let bytes = header.encode(&history, self.files.checksum_seed(number));
@@ -457,6 +461,10 @@ impl ReplicaLog for SegmentLog {
         let (tail, damage) = recovery::scan(&self.files, segment.number, None, end)?;
         if let Some(damage) = damage {
             return Err(damage);
+        }
+        if tail.history.end().offset < end.min(self.end()) {
+            let problem = format!("it ends before offset {end}");
+            return Err(self.files.damage(LogFile::Segment(segment.number), problem));
         }
         self.sync()?;
 

@@ -51,7 +51,7 @@ impl UnsyncedFile {
 
 /// Makes the entries before `end` durable.
 #[derive(Debug)]
-pub(in crate::replicas::store) struct LogSync {
+pub(crate) struct LogSync {
     pub(super) file: Arc<UnsyncedFile>,
     pub(super) end: Offset,
     pub(super) bytes: u64,
@@ -60,7 +60,7 @@ pub(in crate::replicas::store) struct LogSync {
 }
 
 impl LogSync {
-    pub(in crate::replicas::store) fn run(self) -> io::Result<FinishedSync> {
+    pub(crate) fn run(self) -> io::Result<FinishedSync> {
         self.file.sync(self.bytes)?;
         if let Some((vfs, directory)) = &self.directory {
             sync_directory(&**vfs, directory)?;
@@ -71,4 +71,4 @@ impl LogSync {
 
 /// The proof that a sync has succeeded.
 #[derive(Debug)]
-pub(in crate::replicas::store) struct FinishedSync(pub(super) LogSync);
+pub(crate) struct FinishedSync(pub(super) LogSync);

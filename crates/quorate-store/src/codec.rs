@@ -1,14 +1,13 @@
 //! The fields that the store's files and messages share. Numbers are big-endian.
 
 use bytes::{Buf, BufMut, Bytes, TryGetError};
+use quorate_broker::replicas::LogPosition;
 use quorate_metadata::PartitionId;
 use quorate_types::{LeaderEpoch, Offset, TopicId, Uuid};
 
-use crate::replicas::LogPosition;
-
 /// The bytes end too early, or a field has an impossible value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Malformed;
+pub(crate) struct Malformed;
 
 impl From<TryGetError> for Malformed {
     fn from(_: TryGetError) -> Malformed {
@@ -16,7 +15,7 @@ impl From<TryGetError> for Malformed {
     }
 }
 
-pub(super) trait PutField: BufMut {
+pub(crate) trait PutField: BufMut {
     fn put_partition(&mut self, partition: PartitionId) {
         self.put_slice(partition.topic.0.as_bytes());
         self.put_i32(partition.index);
@@ -39,7 +38,7 @@ pub(super) trait PutField: BufMut {
 
 impl PutField for Vec<u8> {}
 
-pub(super) trait GetField: Buf + Sized {
+pub(crate) trait GetField: Buf + Sized {
     fn get_uuid(&mut self) -> Result<Uuid, Malformed> {
         Ok(Uuid::from_bytes(self.try_get_u128()?.to_be_bytes()))
     }
@@ -61,8 +60,10 @@ pub(super) trait GetField: Buf + Sized {
     fn get_position(&mut self) -> Result<LogPosition, Malformed> {
         let offset = self.get_offset()?;
         let last_epoch = Some(self.get_epoch()?).filter(|epoch| epoch.0 >= 0);
-        let position = LogPosition { offset, last_epoch };
-        if position.is_valid() { Ok(position) } else { Err(Malformed) }
+
+        // Exactly offset 0 has no epoch before it.
+        let is_valid = last_epoch.is_none() == (offset == Offset::ZERO);
+        if is_valid { Ok(LogPosition { offset, last_epoch }) } else { Err(Malformed) }
     }
 
     fn get_sized(&mut self) -> Result<Bytes, Malformed> {

@@ -7,17 +7,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Waker;
 
 use parking_lot::Mutex;
+use quorate_broker::__private::store::{ReplicaAccess, follower_ends, host_store};
+use quorate_broker::replicas::{
+    AssignedReplica, DirectoryUsage, PartitionReplica, RemovalReason, ReplicaDirectory, ReplicaLog,
+    ReplicaRole, ReplicaStorage, ReplicaStorageConfig,
+};
 use quorate_metadata::PartitionId;
 use quorate_storage::vfs::Vfs;
 use quorate_types::{DirectoryId, DiskSpace, MonoTime, NodeId, Offset, WallTime};
 
-use super::log::{LogFile, LogFiles, SegmentLog};
-use super::replica::StoreReplica;
-use super::round::Round;
-use crate::replicas::{
-    AssignedReplica, DirectoryUsage, PartitionReplica, RemovalReason, ReplicaDirectory, ReplicaLog,
-    ReplicaRole, ReplicaStorage, ReplicaStorageConfig,
-};
+use crate::log::{LogFile, LogFiles, SegmentLog};
+use crate::replica::StoreReplica;
+use crate::round::Round;
 
 /// Listing a large directory at each measurement would be most of the work of an idle node.
 const MEASUREMENTS_PER_LISTING: u32 = 30;
@@ -67,7 +68,7 @@ struct Registry {
 pub struct HostedReplicas(Arc<Mutex<Registry>>);
 
 impl HostedReplicas {
-    /// Sets what tells the driver to [drive](super::node::StoreNode::drive) the node.
+    /// Sets what tells the driver to [drive](crate::StoreNode::drive) the node.
     pub fn set_waker(&self, waker: Waker) {
         self.0.lock().waker = Some(waker);
     }
@@ -106,18 +107,18 @@ impl HostedReplicas {
                 end,
                 bytes: hosted.bytes.load(Ordering::Relaxed),
                 follower_lags: isr
-                    .map(|isr| isr.update(|isr| isr.follower_ends().map(lag).collect()))
+                    .map(|isr| follower_ends(&isr).into_iter().map(lag).collect())
                     .unwrap_or_default(),
             }
         });
         progress.collect()
     }
 
-    pub(super) fn get(&self, partition: PartitionId) -> Option<Arc<Mutex<StoreReplica>>> {
+    pub(crate) fn get(&self, partition: PartitionId) -> Option<Arc<Mutex<StoreReplica>>> {
         Some(self.0.lock().replicas.get(&partition)?.replica.clone())
     }
 
-    pub(super) fn take_changes(&self) -> Vec<Round> {
+    pub(crate) fn take_changes(&self) -> Vec<Round> {
         std::mem::take(&mut self.0.lock().changes)
     }
 
@@ -175,7 +176,7 @@ impl StoreStorage {
 
     /// Tells a broker that its storage is a store's.
     pub fn configure(config: &mut ReplicaStorageConfig) {
-        config.hosts_store = true;
+        host_store(config);
     }
 
     /// The open replicas.

@@ -5,35 +5,35 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_metadata::PartitionId;
 
-use super::messages::PeerMessage;
+use crate::messages::PeerMessage;
 
 /// The most fetches of copies that one leader has to serve at a time.
 const MAX_COPIES: usize = 16;
 
 /// The fetches of copies to one leader.
 #[derive(Debug, Default)]
-pub(super) struct CopyQueue {
+pub(crate) struct CopyQueue {
     waiting: BTreeMap<PartitionId, PeerMessage>,
     sent: BTreeSet<PartitionId>,
     last_sent: Option<PartitionId>,
 }
 
 impl CopyQueue {
-    pub(super) fn push(&mut self, fetch: PeerMessage) {
+    pub(crate) fn push(&mut self, fetch: PeerMessage) {
         self.waiting.insert(fetch.partition, fetch);
     }
 
     /// A later fetch has skipped the queue, and the leader must not see an older one after it.
-    pub(super) fn cancel(&mut self, partition: PartitionId) {
+    pub(crate) fn cancel(&mut self, partition: PartitionId) {
         self.waiting.remove(&partition);
     }
 
-    pub(super) fn on_response(&mut self, partition: PartitionId) {
+    pub(crate) fn on_response(&mut self, partition: PartitionId) {
         self.sent.remove(&partition);
     }
 
     /// The next fetch in the order of the partitions, if it is its turn.
-    pub(super) fn pop(&mut self) -> Option<PeerMessage> {
+    pub(crate) fn pop(&mut self) -> Option<PeerMessage> {
         if self.sent.len() >= MAX_COPIES {
             return None;
         }

@@ -1,0 +1,109 @@
+//! What `quorate-store` needs of a replica beyond the public API, because its log syncs in the
+//! background and its fetches wait without a future.
+
+use std::io;
+
+use quorate_types::{ErrorCode, NodeId, Offset};
+
+pub use super::log_reporter::LogDescription;
+use super::{
+    AssignedReplica, FetchedData, LogEntry, PartitionReplica, PendingReplicaFetch,
+    ReplicaFetchRequest, ReplicaLog, ReplicaStorageConfig, SharedIsr,
+};
+
+/// The methods of a [`PartitionReplica`] with the same names.
+pub trait ReplicaAccess<L> {
+    /// Whether the log or its directory has failed.
+    fn is_offline(&self) -> bool;
+    /// Whether the log itself has failed.
+    fn is_damaged(&self) -> bool;
+    /// The log, also if it has failed. The caller must not change its entries.
+    fn log_mut(&mut self) -> &mut L;
+    /// Calls the log, and contains its errors and panics.
+    fn call_log<T>(&mut self, call: impl FnOnce(&mut L) -> io::Result<T>) -> Result<T, ErrorCode>;
+    /// What an election needs to know of the log.
+    fn describe_log(&self) -> LogDescription;
+    /// Appends the entry that commits the entries of earlier epochs.
+    fn append_empty(&mut self) -> Result<(), ErrorCode>;
+    /// Reads committed entries in any role.
+    fn read_to_high_watermark(
+        &mut self,
+        from: Offset,
+        max_bytes: usize,
+    ) -> Result<Vec<LogEntry>, ErrorCode>;
+    /// Builds the response to a fetch that has begun earlier.
+    fn read_fetch(
+        &mut self,
+        request: ReplicaFetchRequest,
+        max_bytes: usize,
+    ) -> Result<FetchedData, ErrorCode>;
+}
+
+impl<L: ReplicaLog> ReplicaAccess<L> for PartitionReplica<L> {
+    fn is_offline(&self) -> bool {
+        self.is_offline()
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.is_damaged()
+    }
+
+    fn log_mut(&mut self) -> &mut L {
+        self.log_mut()
+    }
+
+    fn call_log<T>(&mut self, call: impl FnOnce(&mut L) -> io::Result<T>) -> Result<T, ErrorCode> {
+        self.call_log(call)
+    }
+
+    fn describe_log(&self) -> LogDescription {
+        self.describe_log()
+    }
+
+    fn append_empty(&mut self) -> Result<(), ErrorCode> {
+        self.append_empty()
+    }
+
+    fn read_to_high_watermark(
+        &mut self,
+        from: Offset,
+        max_bytes: usize,
+    ) -> Result<Vec<LogEntry>, ErrorCode> {
+        self.read_to_high_watermark(from, max_bytes)
+    }
+
+    fn read_fetch(
+        &mut self,
+        request: ReplicaFetchRequest,
+        max_bytes: usize,
+    ) -> Result<FetchedData, ErrorCode> {
+        self.read_fetch(request, max_bytes)
+    }
+}
+
+/// Tells a broker that its storage is a store's.
+pub fn host_store(config: &mut ReplicaStorageConfig) {
+    config.hosts_store = true;
+}
+
+/// Describes the log in place of [`PartitionReplica::assign`], if the broker needs a description.
+pub fn describe_log(assigned: &AssignedReplica, describe: impl FnOnce() -> LogDescription) {
+    if let Some(description) = &assigned.description {
+        description.get_or_init(describe);
+    }
+}
+
+/// Whether the follower's log continues with the leader's entries, or why its fetch is refused.
+pub fn do_logs_match(fetch: PendingReplicaFetch) -> Result<bool, ErrorCode> {
+    fetch.wait.map(|wait| wait.is_some())
+}
+
+/// Each follower, with the end of its log at its last fetch in this epoch.
+pub fn follower_ends(isr: &SharedIsr) -> Vec<(NodeId, Option<Offset>)> {
+    isr.update(|isr| isr.follower_ends().collect())
+}
+
+/// Whether the leader leads with its minimum ISR, whether or not its directory has room.
+pub fn can_commit(isr: &SharedIsr) -> bool {
+    isr.update(|isr| isr.check_append(true)).is_ok()
+}

@@ -1,0 +1,93 @@
+//! An internal crate, whose API can change in any release: depend on `quorate` instead.
+//!
+//! This is the core of `quorate::store`: durable logs, and their replication between brokers.
+//!
+//! The core has no sockets, threads or clock. Its inputs are requests, the messages of peers and
+//! the results of jobs. Its outputs are responses, messages and jobs. The crate `quorate` drives it
+//! in production, and `quorate-sim` drives the same code under faults.
+//!
+//! Each module imports only those below it:
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `node` | queues the inputs of each replica, and decides which replica runs next, and where |
+//! | `storage` | opens, measures and removes replicas for the broker |
+//! | `replica` | gives one partition its role, its syncs and its retention |
+//! | `leader`, `follower`, `reads` | serve the writes, fetches and reads of that partition |
+//! | `round` | collects what one turn of a replica produces |
+//! | `log` | stores the entries, and knows their epochs and writers |
+//! | `messages` | the protocol between the nodes |
+//!
+//! [`PartitionReplica`](quorate_broker::replicas::PartitionReplica) makes all decisions about
+//! truncations, the ISR and commits. The store adds these rules:
+//!
+//! 1. **An entry is committed when the leader and every in-sync replica have synced it.** The
+//!    leader sends the entry before its own sync ends, so the syncs overlap. Only a topic's own
+//!    setting allows commits with a single in-sync replica.
+//! 2. **A follower fetches only when its whole log is synced,** because a fetch acknowledges
+//!    everything.
+//! 3. **A sync counts only for what was written before it began, and not across a truncation.** A
+//!    failed sync is never repeated, because the system may have dropped the unwritten pages.
+//! 4. **A `Latest` read waits until the followers have
+//!    [confirmed](quorate_broker::replicas::PartitionReplica::begin_read) the leadership.**
+//! 5. **A write whose id is in the leader's log waits for that entry,** even if the entry is not
+//!    committed yet. An entry of an earlier epoch is committed only with an entry of this epoch, so
+//!    a leader without writes appends an empty entry, which readers never see.
+//! 6. **A log remembers the last id of each writer,** and refuses earlier ids. The module
+//!    `writers` says when it forgets a writer.
+//! 7. **An in-sync follower's fetch waits at the leader, without a timeout.** Any other follower
+//!    repeats its fetch, because only a fetch adds it to the ISR. A new connection repeats all
+//!    fetches.
+//! 8. **In-sync replicas go first.** Copies take turns, and old entries are read in jobs.
+//!
+//! # Example
+//!
+//! A driver passes a request to the node, and takes the response. This node has no replicas,
+//! because no broker has given its storage any.
+//!
+//! ```
+//! use std::sync::Arc;
+//!
+//! use quorate_metadata::PartitionId;
+//! use quorate_storage::vfs::MemVfs;
+//! use quorate_store::{Freshness, StoreError, StoreNode, StoreOutput, StoreRequest, StoreStorage};
+//! use quorate_types::{MonoTime, Offset, Rng, TopicId, WallTime};
+//!
+//! let storage = StoreStorage::new(Arc::new(MemVfs::new()));
+//! let mut node = StoreNode::new(storage.replicas().clone());
+//!
+//! let read = StoreRequest::Read { freshness: Freshness::Any, from: Offset(0), max_bytes: 100 };
+//! node.request(7, PartitionId::new(TopicId(Rng::new(1).uuid()), 0), read);
+//! node.drive(MonoTime::ZERO, WallTime(0));
+//!
+//! let Some(StoreOutput::Respond { request, result }) = node.poll() else { unreachable!() };
+//! assert_eq!((request, result), (7, Err(StoreError::NotLeader)));
+//! ```
+#![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
+mod codec;
+mod copies;
+mod follower;
+mod history;
+mod leader;
+mod log;
+mod messages;
+mod node;
+mod reads;
+mod replica;
+mod requests;
+mod round;
+mod storage;
+#[cfg(test)]
+mod tests;
+mod writers;
+
+pub use log::{SegmentLog, is_log_file};
+pub use messages::{Hello, MAX_MESSAGE_BYTES, Peer, PeerMessage, PeerProtocolError};
+pub use node::{StoreJob, StoreJobResult, StoreNode, StoreOutput};
+pub use requests::{
+    Entry, Freshness, MAX_ENTRY_BYTES, StoreError, StoreRequest, StoreResponse, Token, WriteId,
+};
+pub use storage::{HostedReplicas, ReplicaProgress, StoreStorage};
+pub use writers::encode_write;

@@ -1,0 +1,285 @@
+//! One replica of a store: its role, its syncs and its retention.
+
+use std::io;
+use std::time::Duration;
+
+use quorate_broker::__private::store::{LogDescription, ReplicaAccess, describe_log};
+use quorate_broker::replicas::{
+    AssignedReplica, LeadershipCheck, PartitionReplica, ReplicaLog, ReplicaRole,
+};
+use quorate_types::{ErrorCode, MonoTime, NodeId, Offset};
+
+use crate::follower::Follower;
+use crate::leader::{Leader, MAX_BATCH_WRITES, PendingWrite, refuse_fetch};
+use crate::log::{FinishedSync, SegmentLog};
+use crate::messages::{Body, Peer};
+use crate::reads::{PendingRead, Reads};
+use crate::requests::{StoreError, StoreRequest};
+use crate::round::Round;
+
+/// A retention frees whole segments, so they are a quarter of its size, but at least this large.
+const MIN_SEGMENT_BYTES: u64 = 4096;
+
+const SYNC_RETRY_DELAY: Duration = Duration::from_millis(200);
+const TRIM_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) enum Input {
+    Request(u64, StoreRequest),
+    Message(NodeId, Body),
+    /// The connection to the leader is new.
+    Connected,
+    Synced(io::Result<FinishedSync>),
+}
+
+impl Input {
+    /// Responds for a node that has no working replica of the partition.
+    pub(crate) fn refuse(self, round: &mut Round) {
+        match self {
+            Input::Request(id, _) => round.fail(round.new_caller(id), StoreError::NotLeader),
+            Input::Message(_, Body::Fetch(fetch)) => {
+                refuse_fetch(fetch.request, ErrorCode::NotLeaderOrFollower, round);
+            }
+            Input::Message(..) | Input::Connected | Input::Synced(_) => {}
+        }
+    }
+}
+
+#[derive(Debug)]
+enum Role {
+    Leader(Leader),
+    Follower(Follower),
+    Idle,
+    /// The replica is removed, or its storage is closed.
+    Stopped,
+}
+
+#[derive(Debug)]
+pub(crate) struct StoreReplica {
+    pub replica: PartitionReplica<SegmentLog>,
+    role: Role,
+    reads: Reads,
+    is_syncing: bool,
+    /// When to repeat a sync for which the process has lacked a descriptor.
+    sync_retry_at: Option<MonoTime>,
+    is_salvaged: bool,
+    retention_bytes: Option<u64>,
+    next_trim: MonoTime,
+}
+
+impl StoreReplica {
+    pub(crate) fn new(replica: PartitionReplica<SegmentLog>, is_salvaged: bool) -> StoreReplica {
+        StoreReplica {
+            replica,
+            role: Role::Idle,
+            reads: Reads::default(),
+            is_syncing: false,
+            sync_retry_at: None,
+            is_salvaged,
+            retention_bytes: None,
+            next_trim: MonoTime::ZERO,
+        }
+    }
+
+    pub(crate) fn assign(
+        &mut self,
+        assigned: &AssignedReplica,
+        segment_bytes: u64,
+        round: &mut Round,
+    ) {
+        describe_log(assigned, || self.describe_log());
+        self.is_salvaged &= !matches!(assigned.role, ReplicaRole::Leader(_));
+        self.replica.assign(assigned);
+
+        // As in Kafka, a missing or negative value keeps everything.
+        let retention = assigned.configs.get("retention.bytes");
+        self.retention_bytes = retention.and_then(|text| text.trim().parse().ok());
+        let by_retention = self.retention_bytes.map_or(u64::MAX, |bytes| bytes / 4);
+        let segment_bytes = segment_bytes.min(by_retention.max(MIN_SEGMENT_BYTES));
+        self.replica.log_mut().set_max_segment_bytes(segment_bytes);
+
+        let role = match (&assigned.role, &self.role) {
+            (ReplicaRole::Leader(isr), Role::Leader(leader)) if *isr == leader.isr => return,
+            (ReplicaRole::Leader(isr), _) => Role::Leader(Leader::new(isr.clone())),
+            (ReplicaRole::Follower(leader), _) => Role::Follower(Follower::new(leader.clone())),
+            (ReplicaRole::Idle, _) => Role::Idle,
+        };
+        self.set_role(role, round);
+    }
+
+    pub(crate) fn describe_log(&self) -> LogDescription {
+        // Deleted files leave an empty log, which must not pass for the loss of one batch.
+        let is_empty = self.replica.log().end() == Offset::ZERO;
+        LogDescription {
+            // A salvaged log may lack committed entries that a replica which is down still has.
+            is_durable: !self.is_salvaged,
+            max_unsynced_entries: if is_empty { 0 } else { MAX_BATCH_WRITES as i32 },
+            ..self.replica.describe_log()
+        }
+    }
+
+    /// Responds to all requests. The replica does not touch its files again.
+    pub(crate) fn stop(&mut self, round: &mut Round) {
+        self.set_role(Role::Stopped, round);
+        self.refuse_waiting(round);
+    }
+
+    fn refuse_waiting(&mut self, round: &mut Round) {
+        if !matches!(self.role, Role::Stopped) {
+            self.set_role(Role::Idle, round);
+        }
+        self.reads.refuse_all(round);
+    }
+
+    fn set_role(&mut self, role: Role, round: &mut Round) {
+        if let Role::Leader(leader) = std::mem::replace(&mut self.role, role) {
+            leader.stop(round);
+        }
+        self.reads.refuse_unconfirmed(round);
+    }
+
+    /// Handles the inputs, and then does all that has become possible.
+    pub(crate) fn run(&mut self, inputs: Vec<Input>, round: &mut Round) {
+        let is_stopped = matches!(self.role, Role::Stopped);
+        if self.replica.is_offline() || is_stopped {
+            self.refuse_waiting(round);
+            if !is_stopped && self.replica.is_damaged() {
+                if round.is_in_job() {
+                    self.replica.log_mut().mark_as_damaged();
+                } else {
+                    round.request_job();
+                }
+            }
+            return inputs.into_iter().for_each(|input| input.refuse(round));
+        }
+
+        for input in inputs {
+            self.handle(input, round);
+        }
+        match &mut self.role {
+            Role::Leader(leader) => {
+                leader.advance(&mut self.replica, round);
+                self.reads.confirm(&mut self.replica, round);
+            }
+            Role::Follower(follower) => follower.advance(&mut self.replica, round),
+            Role::Idle | Role::Stopped => {}
+        }
+
+        self.begin_sync(round);
+        self.reads.serve(&mut self.replica, round);
+        self.apply_retention(round);
+
+        // The next round responds to those who wait.
+        if self.replica.is_offline() {
+            round.request_job();
+        }
+    }
+
+    fn handle(&mut self, input: Input, round: &mut Round) {
+        let partition = round.partition;
+        let check = |leader_epoch, number| LeadershipCheck { partition, leader_epoch, number };
+
+        match (input, &mut self.role) {
+            (Input::Synced(result), _) => {
+                self.is_syncing = false;
+                let result =
+                    self.replica.complete_sync(|log| result.map(|sync| log.complete_sync(sync)));
+                if result.is_err() {
+                    self.delay_sync(round);
+                }
+            }
+
+            (Input::Request(request, StoreRequest::Write(id, data)), Role::Leader(leader)) => {
+                let caller = round.new_caller(request);
+                leader.on_write(self.replica.log(), PendingWrite { caller, id, data }, round);
+            }
+            (Input::Request(request, StoreRequest::Read { freshness, from, max_bytes }), _) => {
+                let caller = round.new_caller(request);
+                let read = PendingRead { caller, freshness, from, max_bytes };
+                self.reads.add(&mut self.replica, read, round);
+            }
+
+            (Input::Message(_, Body::Fetch(fetch)), Role::Leader(leader)) => {
+                leader.on_fetch(&mut self.replica, fetch, round);
+            }
+            (Input::Message(from, Body::Confirmed(epoch, number)), Role::Leader(_)) => {
+                self.replica.on_leadership_confirmed(from, check(epoch, number));
+            }
+
+            (Input::Connected, Role::Follower(follower)) => follower.on_connected(),
+            (Input::Message(from, Body::Fetched(response, history)), Role::Follower(follower))
+                if from == follower.leader.id =>
+            {
+                follower.on_response(response, history);
+            }
+            (Input::Message(from, Body::Confirm(epoch, number)), Role::Follower(follower))
+                if from == follower.leader.id && self.replica.confirms(check(epoch, number)) =>
+            {
+                round.send(Peer::Leader(from), Body::Confirmed(epoch, number), false);
+            }
+
+            (input, _) => input.refuse(round),
+        }
+    }
+
+    fn begin_sync(&mut self, round: &mut Round) {
+        let log = self.replica.log();
+        if self.is_syncing || log.synced_end() == Some(log.end()) {
+            return;
+        }
+
+        if let Some(at) = self.sync_retry_at {
+            return self.retry_sync(at, round);
+        }
+
+        match self.replica.call_log(SegmentLog::begin_sync) {
+            Ok(Some(sync)) => {
+                self.is_syncing = true;
+                round.sync = Some(sync);
+            }
+            Ok(None) | Err(_) => self.delay_sync(round),
+        }
+    }
+
+    /// The process may lack a descriptor. Any other error has taken the replica offline.
+    fn delay_sync(&mut self, round: &mut Round) {
+        self.replica.log_mut().close_if_synced();
+        self.sync_retry_at = Some(round.now + SYNC_RETRY_DELAY);
+        round.wake_at(round.now + SYNC_RETRY_DELAY);
+    }
+
+    /// The whole retry runs in one job, so it holds no descriptor while it waits for a thread.
+    fn retry_sync(&mut self, at: MonoTime, round: &mut Round) {
+        if round.now < at {
+            return round.wake_at(at);
+        }
+        if !round.is_in_job() {
+            return round.request_job();
+        }
+
+        self.sync_retry_at = None;
+        match self.replica.call_log(SegmentLog::sync) {
+            Ok(()) => round.wake_at(round.now),
+            Err(_) => self.delay_sync(round),
+        }
+    }
+
+    fn apply_retention(&mut self, round: &mut Round) {
+        let Some(start) = self.retention_bytes.and_then(|bytes| {
+            self.replica.log().start_for_retention(bytes, self.replica.high_watermark())
+        }) else {
+            return;
+        };
+
+        assert!(start <= self.replica.high_watermark(), "an uncommitted entry would expire");
+
+        if round.now < self.next_trim {
+            round.wake_at(self.next_trim);
+        } else if !round.is_in_job() {
+            round.request_job();
+        } else if self.replica.trim(start).is_err() {
+            self.next_trim = round.now + TRIM_RETRY_DELAY;
+            round.wake_at(self.next_trim);
+        }
+    }
+}
