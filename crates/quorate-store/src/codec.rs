@@ -1,6 +1,7 @@
 //! The fields that the store's files and messages share. Numbers are big-endian.
 
 use bytes::{Buf, BufMut, Bytes, TryGetError};
+use quorate_broker::__private::store::is_valid_position;
 use quorate_broker::replicas::LogPosition;
 use quorate_metadata::PartitionId;
 use quorate_types::{LeaderEpoch, Offset, TopicId, Uuid};
@@ -60,10 +61,8 @@ pub(crate) trait GetField: Buf + Sized {
     fn get_position(&mut self) -> Result<LogPosition, Malformed> {
         let offset = self.get_offset()?;
         let last_epoch = Some(self.get_epoch()?).filter(|epoch| epoch.0 >= 0);
-
-        // Exactly offset 0 has no epoch before it.
-        let is_valid = last_epoch.is_none() == (offset == Offset::ZERO);
-        if is_valid { Ok(LogPosition { offset, last_epoch }) } else { Err(Malformed) }
+        let position = LogPosition { offset, last_epoch };
+        if is_valid_position(position) { Ok(position) } else { Err(Malformed) }
     }
 
     fn get_sized(&mut self) -> Result<Bytes, Malformed> {

@@ -7,7 +7,7 @@ use quorate_types::{ErrorCode, NodeId, Offset};
 
 pub use super::log_reporter::LogDescription;
 use super::{
-    AssignedReplica, FetchedData, LogEntry, PartitionReplica, PendingReplicaFetch,
+    AssignedReplica, FetchedData, LogEntry, LogPosition, PartitionReplica, PendingReplicaFetch,
     ReplicaFetchRequest, ReplicaLog, ReplicaStorageConfig, SharedIsr,
 };
 
@@ -96,6 +96,11 @@ pub fn describe_log(assigned: &AssignedReplica, describe: impl FnOnce() -> LogDe
 /// Whether the follower's log continues with the leader's entries, or why its fetch is refused.
 pub fn do_logs_match(fetch: PendingReplicaFetch) -> Result<bool, ErrorCode> {
     fetch.wait.map(|wait| wait.is_some())
+}
+
+/// Whether a log can end at this position.
+pub fn is_valid_position(position: LogPosition) -> bool {
+    position.is_valid()
 }
 
 /// Each follower, with the end of its log at its last fetch in this epoch.
