@@ -69,6 +69,11 @@ impl LogHistory {
         if !is_ascending || epochs.last().is_some_and(|(_, first)| *first >= end) {
             return Err(Malformed);
         }
-        Ok(LogHistory { end, epochs, writers: Writers::decode(&mut bytes)? })
+
+        let writers = Writers::decode(&mut bytes)?;
+        if !writers.are_all_before(end) {
+            return Err(Malformed);
+        }
+        Ok(LogHistory { end, epochs, writers })
     }
 }

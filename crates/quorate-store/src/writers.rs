@@ -149,6 +149,11 @@ impl Writers {
         }
     }
 
+    /// Whether each remembered write lies before this offset.
+    pub(crate) fn are_all_before(&self, end: Offset) -> bool {
+        self.last_writes.values().all(|write| write.offset < end)
+    }
+
     pub(crate) fn decode(bytes: &mut Bytes) -> Result<Writers, Malformed> {
         let forgotten_until = Some(bytes.try_get_i64()?).filter(|ms| *ms != i64::MIN).map(WallTime);
         let mut writers = Writers { forgotten_until, ..Writers::default() };

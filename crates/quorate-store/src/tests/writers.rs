@@ -92,3 +92,10 @@ fn a_write_that_a_fast_clock_has_stamped_keeps_no_other_writer_in_the_table() {
     log.write(id_at(1000, 1, 5 * MINUTE), 5 * MINUTE).unwrap();
     assert!(log.encoded().len() < 60 * MIN_WRITERS);
 }
+
+#[test]
+fn a_history_with_a_write_beyond_its_end_is_refused() {
+    let mut history = crate::history::LogHistory::default();
+    history.writers.apply(Offset(0), &encode_write(id(1, 1), WallTime(0), b"x"));
+    assert!(crate::history::LogHistory::decode(history.encode().into()).is_err());
+}
