@@ -4,6 +4,7 @@ import unittest
 
 import api
 import release
+import workspace
 from expected_failures import ExpectedFailures
 
 LIST = """\
@@ -23,6 +24,14 @@ pub trait Placer
 def unannounced(old, new, changelog=""):
     assert old in LIST
     return [problem.split("`")[1] for problem in api.unannounced(LIST, LIST.replace(old, new), changelog)]
+
+
+class Features(unittest.TestCase):
+    def test_only_a_step_of_the_upgrade_removes_a_feature(self):
+        step = "- Remove the feature `store`\n  of `broker`.\n"
+        self.assertTrue(workspace.is_removed_by_upgrade("broker", "store", f"### Upgrading\n{step}"))
+        self.assertFalse(workspace.is_removed_by_upgrade("facade", "store", f"### Upgrading\n{step}"))
+        self.assertFalse(workspace.is_removed_by_upgrade("broker", "store", f"### Fixed\n{step}"))
 
 
 class Api(unittest.TestCase):

@@ -61,13 +61,20 @@ def guide_programs(tree: Path) -> list[GuideProgram]:
     return programs
 
 
+def is_removed_by_upgrade(crate: str, feature: str, changelog: str) -> bool:
+    """Whether a step of the upgrade tells users to remove this feature from their manifests."""
+    steps = " ".join(release.section(changelog, "### Upgrading").split())
+    return f"Remove the feature `{feature}` of `{crate}`" in steps
+
+
 def write_guides_package(tree: Path, programs: list[GuideProgram]) -> None:
-    """A package with a binary for each program. It depends on the release's crates, with all their features."""
+    """A package with a binary for each program. It depends on the release's crates, with their remaining features."""
     lines = ["[package]", 'name = "guides"', "edition.workspace = true", "[dependencies]"]
     features = set()
     for crate in release.crates():
-        own_features = list(tomllib.loads(release.read(f"crates/{crate}/Cargo.toml")).get("features", {}))
-        features.update(own_features)
+        released = tomllib.loads(release.read(f"crates/{crate}/Cargo.toml")).get("features", {})
+        features.update(released)
+        own_features = [name for name in released if not is_removed_by_upgrade(crate, name, release.changelog())]
         lines.append(f'{crate} = {{ path = "../crates/{crate}", features = {own_features} }}')
 
     code = "".join(program.code for program in programs)
