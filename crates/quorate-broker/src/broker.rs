@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::task::Waker;
 use std::time::Duration;
 
+use quorate_metadata::__private::watermarks;
 use quorate_metadata::{
     BrokerRegistration, Delta, Features, ImageSection, MetadataImage, MetadataPublisher,
 };
@@ -156,6 +157,9 @@ impl Broker {
         storage: ReplicaStorageConfig,
     ) -> Broker {
         lifecycle.directories = storage.directories.iter().map(|(id, _)| *id).collect();
+        if storage.hosts_store {
+            lifecycle.features.insert(watermarks::FEATURE.to_owned(), watermarks::LEVELS);
+        }
         Broker::create(lifecycle, cache, storage)
     }
 
@@ -488,6 +492,7 @@ impl Broker {
                             None => {
                                 self.replicas.log_reporter().add_to_heartbeat(id, heartbeat);
                                 self.replicas.disk_reporter().add_to_heartbeat(now, heartbeat);
+                                self.replicas.add_store_report(heartbeat);
                             }
                         }
 

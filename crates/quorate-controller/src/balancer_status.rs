@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_metadata::balancing::{BalancerSettings, DISK_RESERVE_CONFIG};
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_placement::balancer::{Move, MoveReason};
-use quorate_types::{DiskSpace, MonoTime, NodeId};
+use quorate_types::{DiskSpace, MonoTime, NodeId, Offset};
 
 use crate::heartbeat::{ReportedDisk, ReportedDisks};
 
@@ -47,6 +47,8 @@ pub struct BalancerStatus {
     pub silent_brokers: Vec<NodeId>,
     /// The brokers whose storage has not returned from a call for half a minute.
     pub hung_brokers: Vec<NodeId>,
+    /// The entries that a running node of a store cannot read, and that no replica can supply.
+    pub damaged_entries: BTreeMap<(PartitionId, Offset), Vec<NodeId>>,
 }
 
 impl BalancerStatus {
@@ -58,7 +60,17 @@ impl BalancerStatus {
     ) {
         let running =
             image.data_brokers().filter(|broker| broker.is_active()).map(|broker| broker.id);
-        self.silent_brokers = running.filter(|id| reports.is_silent(*id, now)).collect();
+        let running = Vec::from_iter(running);
+        self.silent_brokers =
+            running.iter().copied().filter(|id| reports.is_silent(*id, now)).collect();
+
+        self.damaged_entries.clear();
+        for id in running {
+            for entry in reports.damaged_entries(id) {
+                self.damaged_entries.entry(entry).or_default().push(id);
+            }
+        }
+
         let all = image.data_brokers().map(|broker| broker.id);
         self.hung_brokers = all.filter(|id| reports.is_hung(*id, now)).collect();
 

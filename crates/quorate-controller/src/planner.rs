@@ -9,6 +9,7 @@ use std::sync::mpsc::{self, Receiver, TryRecvError};
 use std::time::Duration;
 
 use quorate_metadata::__private::Durability;
+use quorate_metadata::__private::watermarks::changes_only_generations;
 use quorate_metadata::{Delta, ImageSection, MetadataImage};
 use quorate_placement::TopicDescriber;
 use quorate_types::{MonoTime, NodeId, catch_panic};
@@ -183,8 +184,9 @@ impl<P: Plan> Planner<P> {
 /// Whether two images have the same brokers, partitions and configurations.
 pub(crate) fn has_same_layout(earlier: &MetadataImage, later: &MetadataImage) -> bool {
     let delta = Delta::new(earlier.clone(), later.clone());
-    let sections = [ImageSection::Cluster, ImageSection::Topics, ImageSection::Configs];
-    !sections.into_iter().any(|section| delta.has_changed(section))
+    !delta.has_changed(ImageSection::Cluster)
+        && !delta.has_changed(ImageSection::Topics)
+        && delta.configs().all(|change| changes_only_generations(&change))
 }
 
 /// A user's text, on one line of a limited length.

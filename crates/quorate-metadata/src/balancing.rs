@@ -478,7 +478,7 @@ pub fn registered_configs(own: BrokerLabels) -> [(&'static str, Option<String>);
 /// Whether `key` is one of the broker configuration keys that this module defines.
 pub fn is_balancing_config(key: &str) -> bool {
     BROKER_CONFIGS.contains(&key)
-        || [DEAD_CONFIG, OUT_OF_SPACE_CONFIG].contains(&key)
+        || [DEAD_CONFIG, OUT_OF_SPACE_CONFIG, crate::watermarks::GENERATIONS_CONFIG].contains(&key)
         || key.starts_with(BALANCER_CONFIG_PREFIX)
 }
 

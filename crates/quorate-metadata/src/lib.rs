@@ -100,6 +100,7 @@ mod topics;
 mod typed_table;
 #[cfg(feature = "serde")]
 mod unknown_fields;
+mod watermarks;
 
 pub use apply::MetadataStateMachine;
 pub use change::Change;
@@ -146,6 +147,11 @@ pub mod __private {
     };
     pub use crate::snapshot::excerpt::excerpt;
     pub use crate::topics::partition_selection::{SelectionChunk, SelectionPosition, select_chunk};
+
+    /// The watermarks of a store's nodes.
+    pub mod watermarks {
+        pub use crate::watermarks::*;
+    }
 }
 
 /// Runs the code in the README as a doctest.

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_broker::replicas::{
-    FetchedData, FollowedLeader, NeededSnapshot, PartitionReplica, ReplicaFetchRequest,
-    ReplicaFetchResponse, ReplicaLog,
+    FetchedData, FollowedLeader, LogPosition, NeededSnapshot, PartitionReplica,
+    ReplicaFetchRequest, ReplicaFetchResponse, ReplicaLog,
 };
 use quorate_types::{Backoff, ErrorCode, MonoTime};
 
@@ -139,7 +139,12 @@ fn begin_at_start_of_leader(
     let history = history.ok_or(ErrorCode::CorruptMessage)?;
 
     // The new segment needs room, and an install that fails takes the replica offline.
-    replica.trim(replica.high_watermark())?;
+    // Entries that the leader has never had must not expire, but be kept.
+    let offset = replica.high_watermark();
+    let committed = LogPosition { offset, last_epoch: replica.log().epoch_at(offset - 1) };
+    if history.epochs.contains(committed) {
+        replica.trim(offset)?;
+    }
     replica.install_snapshot(needed, needed.position(), |log| {
         log.set_next_history(history);
         Ok(())

@@ -12,11 +12,15 @@
 //! |---|---|
 //! | `node` | queues the inputs of each replica, and decides which replica runs next, and where |
 //! | `storage` | opens, measures and removes replicas for the broker |
-//! | `replica` | gives one partition its role, its syncs and its retention |
+//! | `scrub` | reads all entries in the background, to find damage |
+//! | `hosted` | holds the open replicas for the modules above |
+//! | `replica` | gives one partition its role, its syncs, its watermark and its retention |
 //! | `leader`, `follower`, `reads` | serve the writes, fetches and reads of that partition |
+//! | `mender` | exchanges the entries that damaged logs lack |
 //! | `round` | collects what one turn of a replica produces |
-//! | `log` | stores the entries, and knows their epochs and writers |
 //! | `messages` | the protocol between the nodes |
+//! | `log` | stores the entries, and knows their epochs and writers |
+//! | `watermarks` | stores how far each log is committed, so that a log notices a loss |
 //!
 //! [`PartitionReplica`](quorate_broker::replicas::PartitionReplica) makes all decisions about
 //! truncations, the ISR and commits. The store adds these rules:
@@ -39,6 +43,10 @@
 //!    repeats its fetch, because only a fetch adds it to the ISR. A new connection repeats all
 //!    fetches.
 //! 8. **In-sync replicas go first.** Copies take turns, and old entries are read in jobs.
+//! 9. **A replica that may have lost entries is *suspect* until it is in the ISR.** No election
+//!    relies on a suspect. All other replicas prove what is committed, even after a crash.
+//! 10. **Damage is mended in place, and cuts nothing** unless the partition has gone on without
+//!     the entry.
 //!
 //! # Example
 //!
@@ -68,26 +76,33 @@
 
 mod codec;
 mod copies;
+mod epochs;
 mod follower;
 mod history;
+mod hosted;
+mod io_errors;
 mod leader;
 mod log;
+mod mender;
 mod messages;
 mod node;
 mod reads;
 mod replica;
 mod requests;
 mod round;
+mod scrub;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod watermarks;
 mod writers;
 
+pub use hosted::{HostedReplicas, ReplicaProgress};
 pub use log::{SegmentLog, is_log_file};
 pub use messages::{Hello, MAX_MESSAGE_BYTES, Peer, PeerMessage, PeerProtocolError};
 pub use node::{StoreJob, StoreJobResult, StoreNode, StoreOutput};
 pub use requests::{
     Entry, Freshness, MAX_ENTRY_BYTES, StoreError, StoreRequest, StoreResponse, Token, WriteId,
 };
-pub use storage::{HostedReplicas, ReplicaProgress, StoreStorage};
+pub use storage::StoreStorage;
 pub use writers::encode_write;

@@ -5,6 +5,9 @@
 //! ping, or a [`PeerMessage`]: its kind, its partition, and the fields of that kind.
 //!
 //! No message names its sender. The connection does, so nobody can fetch in another node's name.
+//!
+//! A node with a damaged log connects in the same way to any other replica that stores watermarks.
+//! Earlier releases do not know the two messages of mending.
 
 use bytes::{Buf, BufMut, Bytes};
 use quorate_broker::replicas::{
@@ -14,6 +17,8 @@ use quorate_metadata::PartitionId;
 use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset};
 
 use crate::codec::{GetField, Malformed, PutField};
+use crate::epochs::Epochs;
+use crate::log::Supply;
 
 /// The size of the largest frame.
 pub const MAX_MESSAGE_BYTES: usize = 16 << 20;
@@ -52,7 +57,7 @@ impl From<Malformed> for PeerProtocolError {
 /// The other end of a connection. Two nodes that follow each other have two connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Peer {
-    /// This node has connected to that node, and fetches from it.
+    /// This node has connected to that node, and fetches or mends from it.
     Leader(NodeId),
     /// That node has connected to this node.
     Follower(NodeId),
@@ -110,6 +115,10 @@ pub(crate) enum Body {
     /// The leader asks whether the follower still follows it in this epoch.
     Confirm(LeaderEpoch, u64),
     Confirmed(LeaderEpoch, u64),
+    /// A replica asks for the entries from this offset on, to mend its log.
+    Supply(Offset),
+    /// `None` if the other replica cannot tell whether it has them.
+    Supplied(Offset, Option<Supply>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -125,13 +134,14 @@ impl Body {
     pub(crate) fn memory_bytes(&self) -> usize {
         let data_bytes = match self {
             Body::Fetched(response, history) => entry_bytes(response) + history.len(),
-            Body::Fetch(_) | Body::Confirm(..) | Body::Confirmed(..) => 0,
+            Body::Supplied(_, Some(supply)) => memory_of(&supply.entries),
+            _ => 0,
         };
         OVERHEAD_BYTES + data_bytes
     }
 
     pub(crate) fn is_for_leader(&self) -> bool {
-        matches!(self, Body::Fetch(_) | Body::Confirmed(..))
+        matches!(self, Body::Fetch(_) | Body::Confirmed(..) | Body::Supply(_))
     }
 }
 
@@ -140,6 +150,10 @@ pub(crate) fn entry_bytes(response: &ReplicaFetchResponse) -> usize {
     let Ok(FetchedData::Entries { entries, .. }) = &response.result else {
         return 0;
     };
+    memory_of(entries)
+}
+
+fn memory_of(entries: &[LogEntry]) -> usize {
     entries.iter().map(|entry| OVERHEAD_BYTES / 2 + entry.data.len()).sum()
 }
 
@@ -152,6 +166,8 @@ impl PeerMessage {
             Body::Fetched(..) => 2,
             Body::Confirm(..) => 3,
             Body::Confirmed(..) => 4,
+            Body::Supply(_) => 5,
+            Body::Supplied(..) => 6,
         });
         bytes.put_partition(self.partition);
 
@@ -169,6 +185,16 @@ impl PeerMessage {
             Body::Confirm(epoch, number) | Body::Confirmed(epoch, number) => {
                 bytes.put_i32(epoch.0);
                 bytes.put_u64(*number);
+            }
+            Body::Supply(offset) => bytes.put_i64(offset.0),
+            Body::Supplied(offset, supply) => {
+                bytes.put_i64(offset.0);
+                bytes.put_u8(supply.is_some().into());
+                if let Some(supply) = supply {
+                    bytes.put_position(supply.start);
+                    put_entries(&mut bytes, &supply.entries);
+                    supply.committed.encode(&mut bytes);
+                }
             }
         }
         bytes.into()
@@ -196,11 +222,7 @@ fn put_result(bytes: &mut Vec<u8>, result: &Result<FetchedData, ErrorCode>) {
         Ok(FetchedData::Entries { entries, high_watermark }) => {
             bytes.put_u8(1);
             bytes.put_i64(high_watermark.0);
-            bytes.put_count(entries.len());
-            for entry in entries {
-                bytes.put_i32(entry.epoch.0);
-                bytes.put_sized(&entry.data);
-            }
+            put_entries(bytes, entries);
         }
         Ok(FetchedData::Diverged { epoch_end, snapshot }) => {
             bytes.put_u8(2);
@@ -213,6 +235,37 @@ fn put_result(bytes: &mut Vec<u8>, result: &Result<FetchedData, ErrorCode>) {
             bytes.put_position(*snapshot);
         }
     }
+}
+
+fn put_entries(bytes: &mut Vec<u8>, entries: &[LogEntry]) {
+    bytes.put_count(entries.len());
+    for entry in entries {
+        bytes.put_i32(entry.epoch.0);
+        bytes.put_sized(&entry.data);
+    }
+}
+
+/// Reads entries of which the first has the offset `end`.
+fn get_entries(bytes: &mut Bytes, mut end: Offset) -> Result<Vec<LogEntry>, Malformed> {
+    bytes.get_list(|bytes| {
+        end += 1;
+        let epoch = Some(bytes.get_epoch()?).filter(|epoch| epoch.0 >= 0).ok_or(Malformed)?;
+        Ok(LogEntry { offset: end - 1, end, epoch, data: bytes.get_sized()? })
+    })
+}
+
+fn get_supply(bytes: &mut Bytes) -> Result<Option<Supply>, Malformed> {
+    if bytes.try_get_u8()? == 0 {
+        return Ok(None);
+    }
+    let start = bytes.get_position()?;
+    let entries = get_entries(bytes, start.offset)?;
+
+    let epochs = start.last_epoch.into_iter().chain(entries.iter().map(|entry| entry.epoch));
+    if !epochs.is_sorted() {
+        return Err(Malformed);
+    }
+    Ok(Some(Supply { start, entries, committed: Epochs::decode(bytes)? }))
 }
 
 fn get_message(bytes: &mut Bytes, follower: NodeId) -> Result<PeerMessage, Malformed> {
@@ -231,6 +284,8 @@ fn get_message(bytes: &mut Bytes, follower: NodeId) -> Result<PeerMessage, Malfo
         }
         3 => Body::Confirm(bytes.get_epoch()?, bytes.try_get_u64()?),
         4 => Body::Confirmed(bytes.get_epoch()?, bytes.try_get_u64()?),
+        5 => Body::Supply(bytes.get_offset()?),
+        6 => Body::Supplied(bytes.get_offset()?, get_supply(bytes)?),
         _ => return Err(Malformed),
     };
     Ok(PeerMessage { partition, body })
@@ -255,20 +310,12 @@ fn get_request(
     })
 }
 
-fn get_result(
-    bytes: &mut Bytes,
-    mut end: Offset,
-) -> Result<Result<FetchedData, ErrorCode>, Malformed> {
+fn get_result(bytes: &mut Bytes, end: Offset) -> Result<Result<FetchedData, ErrorCode>, Malformed> {
     Ok(match bytes.try_get_u8()? {
         0 => Err(ErrorCode::from_code(bytes.try_get_i16()?)),
         1 => Ok(FetchedData::Entries {
             high_watermark: bytes.get_offset()?,
-            entries: bytes.get_list(|bytes| {
-                end += 1;
-                let epoch =
-                    Some(bytes.get_epoch()?).filter(|epoch| epoch.0 >= 0).ok_or(Malformed)?;
-                Ok(LogEntry { offset: end - 1, end, epoch, data: bytes.get_sized()? })
-            })?,
+            entries: get_entries(bytes, end)?,
         }),
         2 => Ok(FetchedData::Diverged {
             epoch_end: EpochEnd { epoch: bytes.get_epoch()?, end: bytes.get_offset()? },

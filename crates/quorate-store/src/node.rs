@@ -3,7 +3,8 @@
 //! A replica runs a [round](Round) on the driver's thread when it has inputs or its timer is due.
 //! Such a round only touches the page cache. Whatever may wait for the disk is a job: a sync runs
 //! beside the replica, and any other job runs the replica's round itself, while its inputs wait. So
-//! a slow disk operation delays only its own partition.
+//! a slow disk operation delays only its own partition. The flushes of the watermarks and the
+//! steps of the scrub are jobs too.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -11,15 +12,17 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_metadata::PartitionId;
-use quorate_types::{MonoTime, NodeId, WallTime};
+use quorate_types::{DirectoryId, MonoTime, NodeId, WallTime};
 
 use crate::copies::CopyQueue;
+use crate::hosted::HostedReplicas;
 use crate::log::{FinishedSync, LogSync};
 use crate::messages::{Body, Peer, PeerMessage, PeerProtocolError};
 use crate::replica::{Input, StoreReplica};
 use crate::requests::{StoreError, StoreRequest, StoreResponse};
 use crate::round::{POLL_INTERVAL, Round};
-use crate::storage::HostedReplicas;
+use crate::scrub::{FinishedStep, Scrub, ScrubStep};
+use crate::watermarks::{FLUSH_INTERVAL, Watermarks};
 
 /// Each job keeps a file open. At this number, further replicas wait.
 const MAX_JOBS: usize = 256;
@@ -59,6 +62,8 @@ pub struct StoreJob(Job);
 enum Job {
     Sync(PartitionId, LogSync),
     Round(Arc<Mutex<StoreReplica>>, Vec<Input>, Round),
+    Flush(Arc<Watermarks>),
+    Scrub(ScrubStep),
 }
 
 /// The result of a [`StoreJob`].
@@ -69,6 +74,8 @@ pub struct StoreJobResult(JobResult);
 enum JobResult {
     Sync(PartitionId, io::Result<FinishedSync>),
     Round(Round),
+    Flush(DirectoryId),
+    Scrub(FinishedStep),
 }
 
 impl StoreJob {
@@ -85,6 +92,11 @@ impl StoreJob {
                 replica.lock().run(inputs, &mut round);
                 JobResult::Round(round)
             }
+            Job::Flush(file) => {
+                file.flush_if_possible();
+                JobResult::Flush(file.directory.id())
+            }
+            Job::Scrub(step) => JobResult::Scrub(step.run()),
         })
     }
 }
@@ -110,6 +122,11 @@ pub struct StoreNode {
     job_count: usize,
     queued_bytes: usize,
     copies: BTreeMap<NodeId, CopyQueue>,
+    /// The directories whose watermarks are being flushed.
+    flushing: BTreeSet<DirectoryId>,
+    /// The end of the pause after the last flush.
+    next_flush: Option<MonoTime>,
+    scrub: Scrub,
     outputs: VecDeque<StoreOutput>,
 }
 
@@ -124,6 +141,9 @@ impl StoreNode {
             job_count: 0,
             queued_bytes: 0,
             copies: BTreeMap::new(),
+            flushing: BTreeSet::new(),
+            next_flush: None,
+            scrub: Scrub::default(),
             outputs: VecDeque::new(),
         }
     }
@@ -151,8 +171,10 @@ impl StoreNode {
             return Err(PeerProtocolError::Overloaded);
         }
 
-        if let (Body::Fetched(..), Some(copies)) = (&body, self.copies.get_mut(&sender)) {
-            copies.on_response(partition);
+        if let (Body::Fetched(..) | Body::Supplied(..), Some(copies)) =
+            (&body, self.copies.get_mut(&sender))
+        {
+            copies.on_response(partition, &body);
         }
         self.queued_bytes += body.memory_bytes();
         self.schedule(partition).inputs.push(Input::Message(sender, body));
@@ -187,6 +209,15 @@ impl StoreNode {
                 slot.is_in_job = false;
                 self.finish_round(round);
                 partition
+            }
+            JobResult::Flush(directory) => {
+                self.flushing.remove(&directory);
+                return;
+            }
+            JobResult::Scrub(step) => {
+                // The replica mends what the step has found.
+                self.schedule(step.position.partition);
+                return self.scrub.on_finished(step, &self.replicas);
             }
         };
 
@@ -224,6 +255,26 @@ impl StoreNode {
                 self.outputs.push_back(StoreOutput::Send { to, message, is_copy: false });
             }
         }
+
+        if let Some(step) = self.scrub.poll(now, &self.replicas) {
+            self.start_job(Job::Scrub(step));
+        }
+        self.flush_watermarks(now);
+    }
+
+    fn flush_watermarks(&mut self, now: MonoTime) {
+        if self.next_flush.is_some_and(|at| now < at) {
+            return;
+        }
+
+        let registry = self.replicas.lock();
+        let changed = registry.watermarks.values().filter(|file| file.needs_flush());
+        let due = changed.filter(|file| self.flushing.insert(file.directory.id()));
+        let due = Vec::from_iter(due.cloned());
+        drop(registry);
+
+        self.next_flush = (!due.is_empty()).then(|| now + FLUSH_INTERVAL);
+        due.into_iter().for_each(|file| self.start_job(Job::Flush(file)));
     }
 
     /// The next output.
@@ -233,7 +284,8 @@ impl StoreNode {
 
     /// The latest time for the next [`drive`](Self::drive).
     pub fn deadline(&self) -> Option<MonoTime> {
-        self.timers.first().map(|(at, _)| *at)
+        let of_replicas = self.timers.first().map(|(at, _)| *at);
+        [of_replicas, self.next_flush, self.scrub.deadline()].into_iter().flatten().min()
     }
 
     fn schedule(&mut self, partition: PartitionId) -> &mut Slot {

@@ -113,7 +113,15 @@ impl Reads {
                     let entries = read_entries(replica, round.partition, read);
                     let data = entries.iter().flatten().map(|entry| entry.data.len());
                     read_bytes += data.sum::<usize>().max(4096);
-                    round.respond(read.caller, entries.map(StoreResponse::Entries));
+
+                    let awaits_mending = entries == Err(StoreError::Unavailable)
+                        && replica.log().is_damaged()
+                        && !replica.is_offline();
+                    if !awaits_mending {
+                        round.respond(read.caller, entries.map(StoreResponse::Entries));
+                    } else if round.keep_waiting(read.caller) {
+                        self.ready.push(read);
+                    }
                 }
             }
         }

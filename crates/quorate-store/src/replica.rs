@@ -1,27 +1,31 @@
-//! One replica of a store: its role, its syncs and its retention.
+//! One replica of a store: its role, its syncs, its watermark and its retention.
 
 use std::io;
 use std::time::Duration;
 
-use quorate_broker::__private::store::{LogDescription, ReplicaAccess, describe_log};
+use quorate_broker::__private::store::{LogDescription, ReplicaAccess, StoreLink, describe_log};
 use quorate_broker::replicas::{
     AssignedReplica, LeadershipCheck, PartitionReplica, ReplicaLog, ReplicaRole,
 };
+use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Offset};
 
 use crate::follower::Follower;
 use crate::leader::{Leader, MAX_BATCH_WRITES, PendingWrite, refuse_fetch};
 use crate::log::{FinishedSync, SegmentLog};
+use crate::mender::{Mender, refuse_supply};
 use crate::messages::{Body, Peer};
 use crate::reads::{PendingRead, Reads};
 use crate::requests::{StoreError, StoreRequest};
-use crate::round::Round;
+use crate::round::{POLL_INTERVAL, Round};
+use crate::watermarks::ScrubPosition;
 
 /// A retention frees whole segments, so they are a quarter of its size, but at least this large.
 const MIN_SEGMENT_BYTES: u64 = 4096;
 
 const SYNC_RETRY_DELAY: Duration = Duration::from_millis(200);
 const TRIM_RETRY_DELAY: Duration = Duration::from_secs(1);
+const KEPT_FILES_CHECK_INTERVAL: Duration = Duration::from_hours(1);
 
 #[derive(Debug)]
 pub(crate) enum Input {
@@ -40,6 +44,7 @@ impl Input {
             Input::Message(_, Body::Fetch(fetch)) => {
                 refuse_fetch(fetch.request, ErrorCode::NotLeaderOrFollower, round);
             }
+            Input::Message(from, Body::Supply(offset)) => refuse_supply(from, offset, round),
             Input::Message(..) | Input::Connected | Input::Synced(_) => {}
         }
     }
@@ -59,23 +64,27 @@ pub(crate) struct StoreReplica {
     pub replica: PartitionReplica<SegmentLog>,
     role: Role,
     reads: Reads,
+    mender: Mender,
     is_syncing: bool,
     /// When to repeat a sync for which the process has lacked a descriptor.
     sync_retry_at: Option<MonoTime>,
-    is_salvaged: bool,
+    /// What the broker has last learned of the log.
+    described_trust: LogTrust,
     retention_bytes: Option<u64>,
     next_trim: MonoTime,
 }
 
 impl StoreReplica {
-    pub(crate) fn new(replica: PartitionReplica<SegmentLog>, is_salvaged: bool) -> StoreReplica {
+    pub(crate) fn new(mut replica: PartitionReplica<SegmentLog>) -> StoreReplica {
+        replica.restore_high_watermark(replica.log().stored_high_watermark());
         StoreReplica {
+            described_trust: replica.log().trust(),
             replica,
             role: Role::Idle,
             reads: Reads::default(),
+            mender: Mender::default(),
             is_syncing: false,
             sync_retry_at: None,
-            is_salvaged,
             retention_bytes: None,
             next_trim: MonoTime::ZERO,
         }
@@ -87,8 +96,14 @@ impl StoreReplica {
         segment_bytes: u64,
         round: &mut Round,
     ) {
-        describe_log(assigned, || self.describe_log());
-        self.is_salvaged &= !matches!(assigned.role, ReplicaRole::Leader(_));
+        self.update_trust(assigned);
+        describe_log(assigned, || {
+            // The winner of an election must not lose what it has reported.
+            if assigned.role == ReplicaRole::Idle {
+                let _ = self.replica.call_log(SegmentLog::sync);
+            }
+            self.describe_log()
+        });
         self.replica.assign(assigned);
 
         // As in Kafka, a missing or negative value keeps everything.
@@ -107,12 +122,40 @@ impl StoreReplica {
         self.set_role(role, round);
     }
 
+    fn update_trust(&mut self, assigned: &AssignedReplica) {
+        let log = self.replica.log_mut();
+
+        // The broker takes this replica out of the ELR next, although mending may make it whole.
+        if log.trust() == LogTrust::Mending
+            && StoreLink(&assigned.directory).replica(assigned.partition).eligible_in
+                == Some(assigned.leader_epoch)
+        {
+            log.set_eligible_in(assigned.leader_epoch);
+        }
+
+        let is_in_isr = match &assigned.role {
+            ReplicaRole::Leader(_) => true,
+            ReplicaRole::Follower(leader) => leader.is_in_isr,
+            ReplicaRole::Idle => false,
+        };
+        if is_in_isr && !self.replica.is_offline() {
+            // The election has accepted this log as it is, and a leader cannot wait with the cut.
+            match self.replica.call_log(|log| log.cut_rest().map_err(io::Error::other)) {
+                Ok(()) => self.replica.log_mut().set_trust(LogTrust::Intact),
+                Err(_) => debug_assert!(self.replica.is_offline()),
+            }
+        }
+        self.described_trust = self.replica.log().trust();
+    }
+
     pub(crate) fn describe_log(&self) -> LogDescription {
         // Deleted files leave an empty log, which must not pass for the loss of one batch.
         let is_empty = self.replica.log().end() == Offset::ZERO;
         LogDescription {
-            // A salvaged log may lack committed entries that a replica which is down still has.
-            is_durable: !self.is_salvaged,
+            eligible_in: self.replica.log().eligible_in(),
+            trust: Some(self.replica.log().trust()),
+            // This is all that a controller of an earlier release learns of a suspect.
+            is_durable: !self.replica.log().trust().is_suspect(),
             max_unsynced_entries: if is_empty { 0 } else { MAX_BATCH_WRITES as i32 },
             ..self.replica.describe_log()
         }
@@ -120,6 +163,9 @@ impl StoreReplica {
 
     /// Responds to all requests. The replica does not touch its files again.
     pub(crate) fn stop(&mut self, round: &mut Round) {
+        if !matches!(self.role, Role::Stopped) {
+            self.store_watermark();
+        }
         self.set_role(Role::Stopped, round);
         self.refuse_waiting(round);
     }
@@ -129,6 +175,7 @@ impl StoreReplica {
             self.set_role(Role::Idle, round);
         }
         self.reads.refuse_all(round);
+        self.mender.stop(&self.replica, round);
     }
 
     fn set_role(&mut self, role: Role, round: &mut Round) {
@@ -143,12 +190,8 @@ impl StoreReplica {
         let is_stopped = matches!(self.role, Role::Stopped);
         if self.replica.is_offline() || is_stopped {
             self.refuse_waiting(round);
-            if !is_stopped && self.replica.is_damaged() {
-                if round.is_in_job() {
-                    self.replica.log_mut().mark_as_damaged();
-                } else {
-                    round.request_job();
-                }
+            if !is_stopped {
+                self.store_watermark();
             }
             return inputs.into_iter().for_each(|input| input.refuse(round));
         }
@@ -156,23 +199,88 @@ impl StoreReplica {
         for input in inputs {
             self.handle(input, round);
         }
+        self.mend(round);
+
+        // A log that is only a prefix must not change, and acknowledges nothing.
+        let is_whole = self.replica.log().cause_of_rest().is_none();
         match &mut self.role {
             Role::Leader(leader) => {
                 leader.advance(&mut self.replica, round);
                 self.reads.confirm(&mut self.replica, round);
             }
-            Role::Follower(follower) => follower.advance(&mut self.replica, round),
-            Role::Idle | Role::Stopped => {}
+            Role::Follower(follower) if is_whole => follower.advance(&mut self.replica, round),
+            Role::Follower(_) | Role::Idle | Role::Stopped => {}
         }
 
         self.begin_sync(round);
         self.reads.serve(&mut self.replica, round);
-        self.apply_retention(round);
+        if is_whole {
+            self.apply_retention(round);
+        }
+        self.expire_kept_files(round);
+        self.store_watermark();
 
-        // The next round responds to those who wait.
+        // The next round responds to those who wait, or looks at the damage that a read has met.
         if self.replica.is_offline() {
             round.request_job();
+        } else if self.replica.log().has_unsearched_damage() {
+            round.wake_at(round.now + POLL_INTERVAL);
         }
+    }
+
+    fn mend(&mut self, round: &mut Round) {
+        let leader = match &self.role {
+            Role::Follower(follower) => Some(follower.leader.id),
+            Role::Leader(_) | Role::Idle | Role::Stopped => None,
+        };
+        let was_prefix = self.replica.log().cause_of_rest().is_some();
+        self.mender.advance(&mut self.replica, leader, round);
+        if !was_prefix {
+            return;
+        }
+
+        self.replica.restore_high_watermark(self.replica.log().stored_high_watermark());
+        let trust = self.replica.log().trust();
+        if std::mem::replace(&mut self.described_trust, trust) != trust {
+            StoreLink(self.replica.directory()).report_changed_log(round.partition);
+        }
+    }
+
+    /// Reads the next entries of `position`, and moves it past them. Returns their bytes.
+    pub(crate) fn scrub(&mut self, position: &mut ScrubPosition, max_bytes: usize) -> usize {
+        // The scrub of a growing log would never end.
+        position.until = position.until.min(self.replica.log().end());
+        let mut read = (position.until, 0);
+        if !matches!(self.role, Role::Stopped) {
+            read = self.replica.call_log(|log| log.scrub(position.from, max_bytes)).unwrap_or(read);
+        }
+        position.from = read.0;
+        read.1
+    }
+
+    /// A replica that has failed is suspect, so its next start does not cut the damage unnoticed.
+    fn store_watermark(&mut self) {
+        let high_watermark = self.replica.high_watermark();
+        if self.replica.is_damaged() {
+            self.replica.log_mut().set_trust(LogTrust::Suspect);
+        } else if !self.replica.is_offline() {
+            self.replica.log_mut().store_high_watermark(high_watermark);
+        }
+    }
+
+    fn expire_kept_files(&mut self, round: &mut Round) {
+        if !self.replica.log().has_kept_files() {
+            return;
+        }
+
+        round.wake_at(round.now + KEPT_FILES_CHECK_INTERVAL);
+        if !self.replica.log_mut().are_kept_files_needless(round.wall) {
+            return;
+        }
+        if !round.is_in_job() {
+            return round.request_job();
+        }
+        let _ = self.replica.call_log(SegmentLog::delete_kept_files);
     }
 
     fn handle(&mut self, input: Input, round: &mut Round) {
@@ -204,6 +312,11 @@ impl StoreReplica {
             }
             (Input::Message(from, Body::Confirmed(epoch, number)), Role::Leader(_)) => {
                 self.replica.on_leadership_confirmed(from, check(epoch, number));
+            }
+
+            (Input::Message(from, Body::Supply(offset)), _) => self.mender.on_request(from, offset),
+            (Input::Message(from, Body::Supplied(offset, Some(supply))), _) => {
+                self.mender.on_response(from, offset, supply);
             }
 
             (Input::Connected, Role::Follower(follower)) => follower.on_connected(),

@@ -57,6 +57,11 @@ impl Round {
         }
     }
 
+    /// A round on the storage's thread, which only responds to requests.
+    pub(crate) fn without_time(partition: PartitionId) -> Round {
+        Round::new(partition, MonoTime::ZERO, WallTime(0))
+    }
+
     pub(crate) fn in_job(self) -> Round {
         Round { is_in_job: true, ..self }
     }

@@ -3,148 +3,31 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::Waker;
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
-use quorate_broker::__private::store::{ReplicaAccess, follower_ends, host_store};
+use quorate_broker::__private::store::{ReplicaAccess, StoreLink, host_store};
 use quorate_broker::replicas::{
-    AssignedReplica, DirectoryUsage, PartitionReplica, RemovalReason, ReplicaDirectory, ReplicaLog,
+    AssignedReplica, DirectoryUsage, PartitionReplica, RemovalReason, ReplicaDirectory,
     ReplicaRole, ReplicaStorage, ReplicaStorageConfig,
 };
+use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_metadata::PartitionId;
 use quorate_storage::vfs::Vfs;
-use quorate_types::{DirectoryId, DiskSpace, MonoTime, NodeId, Offset, WallTime};
+use quorate_types::{DirectoryId, DiskSpace};
 
+use crate::hosted::{HostedReplica, HostedReplicas};
 use crate::log::{LogFile, LogFiles, SegmentLog};
 use crate::replica::StoreReplica;
 use crate::round::Round;
+use crate::watermarks::{WatermarkSlot, Watermarks};
+
+/// Kept files give way if less than one part in so many of a directory is free. That is before the
+/// broker pauses its copies.
+const RESERVE_DIVISOR: u64 = 8;
 
 /// Listing a large directory at each measurement would be most of the work of an idle node.
 const MEASUREMENTS_PER_LISTING: u32 = 30;
-
-/// How far a replica and its followers have come.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ReplicaProgress {
-    /// The partition.
-    pub partition: PartitionId,
-    /// Whether this replica leads.
-    pub is_leader: bool,
-    /// Whether the replica or its directory has failed.
-    pub is_offline: bool,
-    /// The first offset that has not expired.
-    pub start: Offset,
-    /// The end of the entries that this replica knows to be committed.
-    pub high_watermark: Offset,
-    /// The end of the log.
-    pub end: Offset,
-    /// The size of the log's files.
-    pub bytes: u64,
-    /// On the leader: each follower, with the number of entries that it has not acknowledged. A
-    /// follower that has not fetched in this leader epoch lacks all entries.
-    pub follower_lags: Vec<(NodeId, u64)>,
-}
-
-#[derive(Debug, Clone)]
-struct HostedReplica {
-    replica: Arc<Mutex<StoreReplica>>,
-    directory: DirectoryId,
-    bytes: Arc<AtomicU64>,
-    followed: Option<NodeId>,
-}
-
-#[derive(Debug, Default)]
-struct Registry {
-    replicas: BTreeMap<PartitionId, HostedReplica>,
-    /// The rounds that the storage has run, until the node takes their outputs.
-    changes: Vec<Round>,
-    waker: Option<Waker>,
-}
-
-/// The open replicas, which the storage and the node share. Nobody waits for a replica or for the
-/// disk while holding this lock.
-#[derive(Debug, Clone, Default)]
-pub struct HostedReplicas(Arc<Mutex<Registry>>);
-
-impl HostedReplicas {
-    /// Sets what tells the driver to [drive](crate::StoreNode::drive) the node.
-    pub fn set_waker(&self, waker: Waker) {
-        self.0.lock().waker = Some(waker);
-    }
-
-    /// The partitions whose replicas fetch from this leader.
-    pub fn followers_of(&self, leader: NodeId) -> Vec<PartitionId> {
-        let registry = self.0.lock();
-        let followers =
-            registry.replicas.iter().filter(|(_, hosted)| hosted.followed == Some(leader));
-        followers.map(|(partition, _)| *partition).collect()
-    }
-
-    /// Runs `action` on an open replica. The call waits for the replica's job, if it has one.
-    pub fn with_replica<T>(
-        &self,
-        partition: PartitionId,
-        action: impl FnOnce(&mut PartitionReplica<SegmentLog>) -> T,
-    ) -> Option<T> {
-        Some(action(&mut self.get(partition)?.lock().replica))
-    }
-
-    /// The progress of all open replicas. The call waits for their jobs.
-    pub fn progress(&self) -> Vec<ReplicaProgress> {
-        let progress = self.all().into_iter().map(|(partition, hosted)| {
-            let replica = &hosted.replica.lock().replica;
-            let start = replica.log().start().offset;
-            let end = replica.log().end();
-            let isr = replica.leader_isr(None).ok();
-            let lag = |(id, own): (_, Option<Offset>)| (id, (end - own.unwrap_or(start)) as u64);
-            ReplicaProgress {
-                partition,
-                is_leader: isr.is_some(),
-                is_offline: replica.is_offline(),
-                start,
-                high_watermark: replica.high_watermark(),
-                end,
-                bytes: hosted.bytes.load(Ordering::Relaxed),
-                follower_lags: isr
-                    .map(|isr| follower_ends(&isr).into_iter().map(lag).collect())
-                    .unwrap_or_default(),
-            }
-        });
-        progress.collect()
-    }
-
-    pub(crate) fn get(&self, partition: PartitionId) -> Option<Arc<Mutex<StoreReplica>>> {
-        Some(self.0.lock().replicas.get(&partition)?.replica.clone())
-    }
-
-    pub(crate) fn take_changes(&self) -> Vec<Round> {
-        std::mem::take(&mut self.0.lock().changes)
-    }
-
-    fn all(&self) -> BTreeMap<PartitionId, HostedReplica> {
-        self.0.lock().replicas.clone()
-    }
-
-    /// Changes a replica on the storage's thread, and lets the node run it afterwards.
-    fn change<T>(
-        &self,
-        partition: PartitionId,
-        replica: &Mutex<StoreReplica>,
-        change: impl FnOnce(&mut StoreReplica, &mut Round) -> T,
-    ) -> T {
-        // Such a change only responds to requests, and needs no time.
-        let mut round = Round::new(partition, MonoTime::ZERO, WallTime(0));
-        let result = change(&mut replica.lock(), &mut round);
-
-        let mut registry = self.0.lock();
-        registry.changes.push(round);
-        let waker = registry.waker.clone();
-        drop(registry);
-        waker.iter().for_each(Waker::wake_by_ref);
-        result
-    }
-}
 
 /// The [`ReplicaStorage`] of a store.
 #[derive(Debug)]
@@ -207,14 +90,39 @@ impl StoreStorage {
         }
     }
 
+    /// The watermark of a replica that is being opened.
+    fn take_watermark(
+        &self,
+        partition: PartitionId,
+        directory: &ReplicaDirectory,
+    ) -> io::Result<WatermarkSlot> {
+        let mut others = self.replicas.lock().watermarks.clone();
+        let file = others.remove(&directory.id());
+        let file = file.ok_or_else(|| io::Error::other("its directory was not recovered"))?;
+
+        // A replica without a watermark has acknowledged nothing, unless it has had an earlier log.
+        let metadata = StoreLink(directory).replica(partition);
+        let has_moved = metadata.was_elsewhere || others.values().any(|it| it.contains(partition));
+        let is_new = metadata.is_eligible && !has_moved;
+        others.values().for_each(|other| other.remove(partition));
+        Ok(WatermarkSlot::new(
+            file,
+            partition,
+            if is_new { LogTrust::Crashed } else { LogTrust::Suspect },
+        ))
+    }
+
     fn open(
         &mut self,
         partition: PartitionId,
         directory: &ReplicaDirectory,
     ) -> io::Result<HostedReplica> {
+        let watermark = self.take_watermark(partition, directory)?;
         let mut files = self.take_files(partition, directory);
-        let is_salvaged = files.existing.contains(&LogFile::Salvage);
-        let log = SegmentLog::open(&mut files, directory.was_closed_cleanly());
+        let closed_end = StoreLink(directory).take_end_at_clean_stop(partition).unwrap_or_default();
+        let closed_end = directory.was_closed_cleanly().then_some(closed_end);
+        let log = SegmentLog::open(&mut files, watermark, closed_end);
+        let log = log.and_then(|log| check_only_replica(log, &files, directory));
         let log = log.inspect_err(|error| {
             self.found.insert((directory.id(), partition), files.existing);
             if !matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::ResourceBusy) {
@@ -222,11 +130,22 @@ impl StoreStorage {
             }
         })?;
 
-        let bytes = log.shared_bytes();
-        let replica =
-            StoreReplica::new(PartitionReplica::new(partition, directory, log), is_salvaged);
+        let sizes = log.sizes();
+        let replica = StoreReplica::new(PartitionReplica::new(partition, directory, log));
         let replica = Arc::new(Mutex::new(replica));
-        Ok(HostedReplica { replica, directory: directory.id(), bytes, followed: None })
+        Ok(HostedReplica { replica, directory: directory.id(), sizes, followed: None })
+    }
+
+    /// Lets the replicas delete their kept files, where enough other copies are in sync.
+    fn free_room(&self, directory: &ReplicaDirectory) {
+        let mut keeping = self.replicas.all();
+        keeping.retain(|_, hosted| hosted.directory == directory.id() && hosted.other_bytes() > 0);
+        for (partition, hosted) in keeping {
+            if StoreLink(directory).replica(partition).has_min_isr {
+                hosted.sizes.must_free_room.store(true, Ordering::Relaxed);
+                self.replicas.wake(Round::without_time(partition));
+            }
+        }
     }
 
     fn used_bytes(&mut self, directory: &ReplicaDirectory) -> io::Result<u64> {
@@ -246,20 +165,47 @@ impl StoreStorage {
         };
         self.other_bytes.insert(directory.id(), other_bytes);
 
-        let registry = self.replicas.0.lock();
+        let registry = self.replicas.lock();
         let here = registry.replicas.values().filter(|hosted| hosted.directory == directory.id());
-        Ok(other_bytes.0 + here.map(|hosted| hosted.bytes.load(Ordering::Relaxed)).sum::<u64>())
+        Ok(other_bytes.0
+            + here.map(|hosted| hosted.log_bytes() + hosted.other_bytes()).sum::<u64>())
     }
+}
+
+/// The only replica of a partition would lead at once, and so cut a damaged log without consent.
+fn check_only_replica(
+    log: SegmentLog,
+    files: &LogFiles,
+    directory: &ReplicaDirectory,
+) -> io::Result<SegmentLog> {
+    let Some(cause) = log.cause_of_rest() else {
+        return Ok(log);
+    };
+    if StoreLink(directory).replica(files.partition).has_others {
+        tracing::warn!("{cause}; the rest of the log must come from the other replicas");
+        return Ok(log);
+    }
+
+    let text = format!(
+        "{cause}; there is no other replica, so restore the file, or else create the empty file {} \
+         and restart the node, which then keeps the entries before the damage",
+        files.path(LogFile::Salvage).display()
+    );
+    Err(io::Error::new(io::ErrorKind::InvalidData, text))
 }
 
 impl ReplicaStorage for StoreStorage {
     fn recover(
         &mut self,
         directory: &ReplicaDirectory,
-        _: &BTreeSet<PartitionId>,
+        assigned: &BTreeSet<PartitionId>,
     ) -> io::Result<Vec<PartitionId>> {
         // A killed process may have left a removal or a rename that only the page cache knows.
         self.vfs.sync_dir(directory.path())?;
+
+        let watermarks = Watermarks::open(self.vfs.clone(), directory, assigned)?;
+        self.replicas.set_scrub_position(watermarks.scrub_position());
+        self.replicas.lock().watermarks.insert(directory.id(), Arc::new(watermarks));
 
         let logs = self.list_logs(directory)?;
         let partitions = logs.keys().copied().collect();
@@ -269,7 +215,7 @@ impl ReplicaStorage for StoreStorage {
 
     fn assign(&mut self, assigned: &AssignedReplica) -> io::Result<()> {
         let partition = assigned.partition;
-        let known = self.replicas.0.lock().replicas.get(&partition).cloned();
+        let known = self.replicas.lock().replicas.get(&partition).cloned();
         let mut hosted = known.map_or_else(|| self.open(partition, &assigned.directory), Ok)?;
         hosted.followed = match &assigned.role {
             ReplicaRole::Follower(leader) => Some(leader.id),
@@ -277,7 +223,7 @@ impl ReplicaStorage for StoreStorage {
         };
 
         let replica = hosted.replica.clone();
-        self.replicas.0.lock().replicas.insert(partition, hosted);
+        self.replicas.lock().replicas.insert(partition, hosted);
         self.replicas.change(partition, &replica, |replica, round| {
             replica.assign(assigned, self.max_segment_bytes, round);
         });
@@ -291,19 +237,31 @@ impl ReplicaStorage for StoreStorage {
         reason: RemovalReason,
     ) -> io::Result<()> {
         let mut files = self.take_files(partition, directory);
-        let mut registry = self.replicas.0.lock();
+        let mut registry = self.replicas.lock();
         let is_here = |hosted: &HostedReplica| hosted.directory == directory.id();
         let is_open = registry.replicas.get(&partition).is_some_and(is_here);
         let hosted = is_open.then(|| registry.replicas.remove(&partition)).flatten();
         drop(registry);
 
         if let Some(hosted) = hosted {
-            files = self.replicas.change(partition, &hosted.replica, |replica, round| {
-                replica.stop(round);
-                replica.replica.log().files()
-            });
+            self.replicas.change(partition, &hosted.replica, StoreReplica::stop);
+            let replica = &mut hosted.replica.lock().replica;
+
+            // The broker removes a failed replica that it wants to rebuild.
+            if reason == RemovalReason::Unknown
+                && StoreLink(directory).replica(partition).has_others
+            {
+                let kept = replica.log_mut().keep_everything()?;
+                self.found.insert((directory.id(), partition), kept.existing);
+                return Ok(());
+            }
+            files = replica.log().files();
         }
-        files.remove_all(reason == RemovalReason::Unknown)
+
+        files.remove_all(reason == RemovalReason::Unknown)?;
+        let watermarks = self.replicas.lock().watermarks.get(&directory.id()).cloned();
+        watermarks.inspect(|file| file.remove(partition));
+        Ok(())
     }
 
     fn close(&mut self, directory: &ReplicaDirectory) -> io::Result<()> {
@@ -316,12 +274,13 @@ impl ReplicaStorage for StoreStorage {
 
                 // The failure of a replica makes the stop unclean anyway.
                 let _ = replica.replica.call_log(SegmentLog::write_summary);
-                if replica.replica.is_damaged() {
-                    replica.replica.log_mut().mark_as_damaged();
-                }
                 if replica.replica.is_offline() { Ok(()) } else { replica.replica.close() }
             })?;
         }
+
+        self.replicas.save_scrub_position();
+        let watermarks = self.replicas.lock().watermarks.get(&directory.id()).cloned();
+        watermarks.inspect(|watermarks| watermarks.flush_both());
         self.vfs.sync_dir(directory.path())
     }
 
@@ -330,9 +289,8 @@ impl ReplicaStorage for StoreStorage {
         directory: &ReplicaDirectory,
         replicas: &[PartitionId],
     ) -> io::Result<Option<DirectoryUsage>> {
-        let registry = self.replicas.0.lock();
-        let bytes =
-            |id| registry.replicas.get(id).map_or(0, |hosted| hosted.bytes.load(Ordering::Relaxed));
+        let registry = self.replicas.lock();
+        let bytes = |id| registry.replicas.get(id).map_or(0, HostedReplica::log_bytes);
         let replica_bytes = replicas.iter().map(bytes).collect();
         drop(registry);
 
@@ -347,6 +305,9 @@ impl ReplicaStorage for StoreStorage {
             }
             space = Some(share);
         }
+        if space.is_some_and(|space| space.available_bytes < space.total_bytes / RESERVE_DIVISOR) {
+            self.free_room(directory);
+        }
         Ok(space.map(|space| DirectoryUsage { space, replica_bytes }))
     }
 }
@@ -357,5 +318,7 @@ impl Drop for StoreStorage {
         for (partition, hosted) in self.replicas.all() {
             self.replicas.change(partition, &hosted.replica, StoreReplica::stop);
         }
+        let watermarks = std::mem::take(&mut self.replicas.lock().watermarks);
+        watermarks.values().for_each(|file| file.close());
     }
 }

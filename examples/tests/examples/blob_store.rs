@@ -31,6 +31,7 @@ pub(crate) mod store;
 mod damage;
 mod full_disks;
 mod linearizability;
+mod outages;
 
 /// The only data node without an SSD, unless the nodes have racks.
 const HDD: i32 = 15;
@@ -62,6 +63,8 @@ struct Processes {
     racks: BTreeMap<i32, &'static str>,
     /// Further options for the next data nodes that start.
     node_options: Vec<String>,
+    /// The program of the next processes that start.
+    program: PathBuf,
 }
 
 impl Processes {
@@ -79,6 +82,7 @@ impl Processes {
             slowly_measured: Vec::new(),
             racks: BTreeMap::new(),
             node_options: Vec::new(),
+            program: program("blob_store"),
         }
     }
 
@@ -97,7 +101,7 @@ impl Processes {
 
     fn start(&mut self, id: i32) {
         let role = if id <= 3 { "controller" } else { "node" };
-        let mut command = Command::new(program("blob_store"));
+        let mut command = Command::new(&self.program);
         if self.has_slow_syncs && role == "node" {
             command = Command::new("strace");
             command.args(["-Dfy", "--seccomp-bpf", "--trace=fsync,fdatasync"]);
@@ -718,12 +722,10 @@ async fn an_operator_gives_up_a_last_leader_that_never_returns() {
     processes.run(&format!("{elect} t --partition 0 --give-up 13 --execute"));
     assert_eq!(processes.run("--controllers @ get t 0 19"), "blob\n");
 
+    // The other two logs prove what is committed, so no timeout is needed for a node that is gone.
     processes.run("brokers unregister 13 --bootstrap-controller @");
-    let health = processes.run_with_exit_code("health --bootstrap-controller @", 1);
-    assert!(health.contains("29 offline partitions need an operator"), "{health}");
-    let report = processes.run_with_exit_code(&format!("{elect} --execute"), 1);
-    assert!(report.contains("Elected: 0, still offline: 29."), "{report}");
-    assert!(processes.run(&format!("{elect} --give-up 13 --execute")).contains("Elected: 29"));
+    let is_back = |partition: &Partition| partition.isr.len() == 2;
+    wait_until("the partitions return", || clients.partitions().values().all(is_back)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

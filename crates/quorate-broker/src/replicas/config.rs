@@ -24,7 +24,7 @@ pub struct ReplicaStorageConfig {
     pub inter_broker_listener: Option<String>,
     /// Whether the storage is that of `quorate::store`. The broker then rebuilds failed replicas,
     /// and only a topic can lower the minimum ISR to 1.
-    pub(super) hosts_store: bool,
+    pub(crate) hosts_store: bool,
 }
 
 impl ReplicaStorageConfig {

@@ -14,6 +14,8 @@ use std::task::Waker;
 use std::time::Duration;
 
 use quorate_metadata::{Delta, PartitionId};
+use quorate_protocol::extensions::Extension;
+use quorate_protocol::messages::BrokerHeartbeatRequest;
 use quorate_types::{BrokerEpoch, DirectoryId, ErrorCode, MonoTime, NodeId, Offset};
 
 use super::disk_monitor::DiskMonitor;
@@ -24,6 +26,7 @@ use super::log_reporter::LogReporter;
 use super::notifications::Notification;
 use super::replica_table::ReplicaTable;
 use super::storage_jobs::{CountedJob, Job};
+use super::store_link::store_report;
 use super::{PartitionIsr, ReplicaDirectory, ReplicaStorageConfig, StorageJob, StorageJobResult};
 use crate::clean_shutdown::ClosedReplicas;
 use crate::isr::{CommittedIsr, IsrChange};
@@ -124,6 +127,9 @@ impl LocalReplicas {
     }
 
     pub(crate) fn with_closed_replicas(mut self, closed: ClosedReplicas) -> LocalReplicas {
+        for directory in self.directories().filter(|_| self.table.metadata().config.hosts_store) {
+            directory.shared_with_store().closed = closed.clone();
+        }
         self.table.lost.closed = closed;
         self
     }
@@ -159,6 +165,13 @@ impl LocalReplicas {
 
     pub(crate) fn disk_reporter(&mut self) -> &mut DiskReporter {
         &mut self.disks.reporter
+    }
+
+    pub(crate) fn add_store_report(&self, heartbeat: &mut BrokerHeartbeatRequest) {
+        // A directory that is still to be recovered must not see the generation of another one.
+        if self.table.metadata().config.hosts_store && self.phase == Phase::Running {
+            store_report(self.directories()).add_to(&mut heartbeat.unknown_tags);
+        }
     }
 
     pub(crate) fn has_first_measurement(&self) -> bool {
@@ -225,6 +238,7 @@ impl LocalReplicas {
             for isr in self.table.isrs() {
                 isr.update(|isr| isr.remove_lagging_followers(now, max_lag));
             }
+            self.table.resume_rebuilds();
         }
 
         self.handle_notifications();
@@ -240,6 +254,7 @@ impl LocalReplicas {
                     self.table.outputs.extend(output);
                 }
                 Notification::MeasurementNeeded => self.disks.reporter.request_measurement(),
+                Notification::LogChanged(partition) => self.table.describe_again(partition),
                 Notification::DirectoryFailed { directory, reason } => {
                     let path = self.table.directories().path(directory);
                     let output = ReplicasOutput::DirectoryFailed { directory, path, reason };

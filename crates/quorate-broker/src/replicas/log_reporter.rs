@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_metadata::PartitionId;
 use quorate_protocol::extensions::{
     EpochEndData, Extension, LogReport, LogReports, LogReportsResponse,
@@ -16,7 +17,8 @@ use quorate_types::{LeaderEpoch, Offset};
 use super::EpochEnd;
 use crate::outbound_requests::RequestNumber;
 
-/// The number of reports and epochs after which a heartbeat is full. Each is smaller than 40 bytes.
+/// The number of reports, epochs and watermarks after which a heartbeat is full. Each is smaller
+/// than 40 bytes.
 const MAX_ITEMS: usize = LogReports::MAX_BYTES / 40;
 
 /// What an election needs to know of a log.
@@ -30,6 +32,10 @@ pub struct LogDescription {
     pub is_durable: bool,
     /// How many entries the replica, as the leader, may have sent before its own sync.
     pub max_unsynced_entries: i32,
+    /// What the watermark of a store's replica shows.
+    pub trust: Option<LogTrust>,
+    /// The leaderless epoch in which such a replica has left the ELR to be mended.
+    pub eligible_in: Option<LeaderEpoch>,
 }
 
 #[derive(Debug, Default)]
@@ -40,6 +46,7 @@ pub(crate) struct LogReporter {
     in_flight: Option<(RequestNumber, Vec<PartitionId>)>,
     /// The epoch of the controller that has the reports; `None` if it does not accept any.
     controller_epoch: Option<i32>,
+    is_mending_awaited: bool,
 }
 
 impl LogReporter {
@@ -56,6 +63,7 @@ impl LogReporter {
             end: end.end.0,
             ..Default::default()
         };
+        let trust = log.and_then(|log| log.trust);
         let report = LogReport {
             topic_id: id.topic.0,
             index: id.index,
@@ -64,6 +72,8 @@ impl LogReporter {
             epochs: log.map(|log| log.last_epochs.iter().map(to_wire).collect()),
             is_durable: log.is_some_and(|log| log.is_durable),
             max_unsynced_entries: log.map_or(0, |log| log.max_unsynced_entries),
+            trust: trust.map_or(0, |trust| trust as i8),
+            was_in_elr: log.is_some_and(|log| log.eligible_in == Some(leader_epoch)),
             ..Default::default()
         };
 
@@ -105,8 +115,12 @@ impl LogReporter {
             && items < MAX_ITEMS
             && let Some(partition) = self.unsent.pop_first()
         {
+            // A controller of an earlier release would take the readable prefix for the whole log.
             let report = &self.reports[&partition];
-            items += 1 + report.epochs.as_ref().map_or(0, Vec::len);
+            if report.trust == LogTrust::Mending as i8 && !self.is_mending_awaited {
+                continue;
+            }
+            items += 1 + usize::from(report.trust > 0) + report.epochs.as_ref().map_or(0, Vec::len);
             message.reports.push(report.clone());
             sent.push(partition);
         }
@@ -127,8 +141,9 @@ impl LogReporter {
             return false;
         }
 
-        let epoch =
-            LogReportsResponse::find_in(&response.unknown_tags).map(|field| field.controller_epoch);
+        let field = LogReportsResponse::find_in(&response.unknown_tags);
+        self.is_mending_awaited = field.as_ref().is_some_and(|field| field.awaits_mending);
+        let epoch = field.map(|field| field.controller_epoch);
         if std::mem::replace(&mut self.controller_epoch, epoch) != epoch {
             self.unsent = self.reports.keys().copied().collect();
         }

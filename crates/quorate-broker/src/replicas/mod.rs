@@ -62,7 +62,8 @@
 //!   complete, the controller elects the most complete log.
 //! - A clean stop records the end of the log. If the next process finds less, it assigns the
 //!   replica to [`INCOMPLETE`](quorate_types::DirectoryId::INCOMPLETE), which removes the replica
-//!   from the ELR. Only then does the broker request unfencing.
+//!   from the ELR. Only then does the broker request unfencing. A store's replica does the same
+//!   after any stop, if its watermark makes it suspect.
 //!
 //! The last leader is trusted without a comparison only if ELR is off, or if a replica does not use
 //! `PartitionReplica`. The controller then detects only a new disk, and files that were lost after
@@ -127,6 +128,7 @@ mod replica_table;
 mod shared_isr;
 mod storage_jobs;
 pub(crate) mod store_access;
+mod store_link;
 #[cfg(test)]
 mod tests;
 mod write_budget;

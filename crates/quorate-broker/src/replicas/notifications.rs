@@ -17,6 +17,7 @@ use crate::clean_shutdown::ClosedReplica;
 pub(super) enum Notification {
     IsrProposed(PartitionId),
     MeasurementNeeded,
+    LogChanged(PartitionId),
     DirectoryFailed { directory: DirectoryId, reason: String },
     ReplicaClosed { partition: PartitionId, directory: DirectoryId, closed: ClosedReplica },
     ReplicaFailed { partition: PartitionId, directory: DirectoryId, reason: String },

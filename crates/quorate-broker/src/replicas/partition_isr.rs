@@ -441,8 +441,13 @@ impl PartitionIsr {
             follower.registered_epoch = broker.map(|broker| broker.epoch);
             follower.is_active = broker.is_some_and(|broker| broker.is_active());
             follower.is_out_of_space = image.is_replica_out_of_space(partition, follower.id);
-            follower.has_dropped_out |= !follower.is_active;
-            follower.is_keeping_up &= follower.is_active;
+
+            // A replica that has failed on a running broker fetches no more either.
+            let directory = broker.zip(partition.directory(follower.id));
+            let can_fetch = follower.is_active
+                && directory.is_none_or(|(broker, directory)| broker.has_online_dir(directory));
+            follower.has_dropped_out |= !can_fetch;
+            follower.is_keeping_up &= can_fetch;
         }
         self.leader_broker_epoch = image.broker(self.leader).map(|broker| broker.epoch);
 

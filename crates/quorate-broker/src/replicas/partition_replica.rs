@@ -247,7 +247,15 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             last_epochs: self.log.epoch_ends().take(LogReport::MAX_EPOCHS).collect(),
             is_durable: self.log.syncs_appends() || self.log.synced_end().is_some(),
             max_unsynced_entries: 0,
+            trust: None,
+            eligible_in: None,
         }
+    }
+
+    /// Takes a high watermark that the log has stored. The replica must not lead.
+    pub(super) fn restore_high_watermark(&mut self, stored: Offset) {
+        debug_assert!(stored <= self.log.end(), "the high watermark is beyond the log");
+        self.high_watermark = self.high_watermark.max(stored);
     }
 
     fn report_synced_end(&self) {
@@ -309,6 +317,9 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     /// [`ReplicaLog`](ReplicaLog#errors) had returned it. Returns the error code for the client.
     pub fn on_log_error(&mut self, error: io::Error) -> ErrorCode {
         match error.kind() {
+            // A log that reports a lasting cause by itself leaves the text out.
+            io::ErrorKind::ResourceBusy
+                if error.get_ref().is_none() && error.raw_os_error().is_none() => {}
             io::ErrorKind::ResourceBusy => tracing::warn!("{}: {error}", self.name),
             io::ErrorKind::InvalidData => {
                 self.has_failed = true;

@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use quorate_metadata::{Partition, PartitionId};
 use quorate_types::{DirectoryId, LeaderEpoch, NodeId};
 
-/// How often one process rebuilds a replica. A cause that lasts would otherwise fill the disk with
-/// quarantined copies.
+/// So many rebuilds of a replica begin at once. Further ones wait for [`Rebuilds::resume`], or a
+/// cause that lasts would keep the partition busy with new epochs and copies.
 const MAX_REBUILDS: u32 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,6 +65,16 @@ impl Rebuilds {
             return RebuildStep::ReportIncomplete;
         }
         RebuildStep::Wait
+    }
+
+    /// Allows one more rebuild to each replica that has reached the limit, and returns those.
+    pub(super) fn resume(&mut self) -> Vec<PartitionId> {
+        let mut resumed = Vec::new();
+        for (id, rebuild) in self.0.iter_mut().filter(|(_, it)| it.count == MAX_REBUILDS) {
+            rebuild.count -= 1;
+            resumed.push(*id);
+        }
+        resumed
     }
 
     pub(super) fn on_replica_removed(&mut self, id: PartitionId) {

@@ -13,6 +13,7 @@ use quorate_types::DirectoryId;
 
 use super::LogEntry;
 use super::notifications::{Notification, Notifications};
+use super::store_link::SharedWithStore;
 use super::write_budget::{Append, WriteBudget};
 use crate::clean_shutdown::ClosedReplica;
 
@@ -28,6 +29,7 @@ struct Shared {
     /// Why each replica has first failed. `None` stands for the directory.
     failures: Mutex<BTreeMap<Option<PartitionId>, String>>,
     budget: Mutex<WriteBudget>,
+    shared_with_store: Mutex<SharedWithStore>,
     notifications: Notifications,
 }
 
@@ -46,6 +48,7 @@ impl ReplicaDirectory {
             has_failed: AtomicBool::new(false),
             failures: Mutex::default(),
             budget: Mutex::new(budget),
+            shared_with_store: Mutex::default(),
             notifications,
         }))
     }
@@ -76,7 +79,7 @@ impl ReplicaDirectory {
         self.0.failures.lock().entry(None).or_insert_with(|| reason.clone());
         if !self.0.has_failed.swap(true, Ordering::SeqCst) {
             let directory = self.id();
-            self.0.notifications.push(Notification::DirectoryFailed { directory, reason });
+            self.notify(Notification::DirectoryFailed { directory, reason });
         }
     }
 
@@ -99,7 +102,7 @@ impl ReplicaDirectory {
         let directory = self.id();
         let reason = reason.to_string();
         self.0.failures.lock().entry(Some(partition)).or_insert_with(|| reason.clone());
-        self.0.notifications.push(Notification::ReplicaFailed { partition, directory, reason });
+        self.notify(Notification::ReplicaFailed { partition, directory, reason });
     }
 
     /// Whether a measurement has found the directory
@@ -116,6 +119,14 @@ impl ReplicaDirectory {
         self.0.budget.lock()
     }
 
+    pub(super) fn shared_with_store(&self) -> MutexGuard<'_, SharedWithStore> {
+        self.0.shared_with_store.lock()
+    }
+
+    pub(super) fn notify(&self, notification: Notification) {
+        self.0.notifications.push(notification);
+    }
+
     /// Returns whether the directory has room for these entries, and then counts them.
     pub(super) fn admit(&self, append: Append, entries: &[LogEntry]) -> bool {
         // The size of the struct stands for the header that a log adds.
@@ -127,14 +138,14 @@ impl ReplicaDirectory {
         drop(budget);
 
         if needs_measurement {
-            self.0.notifications.push(Notification::MeasurementNeeded);
+            self.notify(Notification::MeasurementNeeded);
         }
         is_admitted
     }
 
     pub(super) fn on_replica_closed(&self, partition: PartitionId, closed: ClosedReplica) {
         let directory = self.id();
-        self.0.notifications.push(Notification::ReplicaClosed { partition, directory, closed });
+        self.notify(Notification::ReplicaClosed { partition, directory, closed });
     }
 
     pub(super) fn on_replica_rebuilt(&self, partition: PartitionId) {

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use quorate_metadata::__private::watermarks::{LogTrust, changes_only_generations};
 use quorate_metadata::balancing::OUT_OF_SPACE_CONFIG;
 use quorate_metadata::{ConfigKind, ConfigResource, Delta, ImageSection, Partition, PartitionId};
 use quorate_types::{BrokerEpoch, DirectoryId, LeaderEpoch, NodeId, Offset};
@@ -19,6 +20,7 @@ use super::rebuilds::{RebuildStep, Rebuilds};
 use super::removals::RemovalContext;
 use super::replica_directory::ReplicaDirectories;
 use super::storage_jobs::{Job, Removal};
+use super::store_link::StoreLink;
 use super::{
     AssignedReplica, FollowedLeader, PartitionIsr, ReplicaDirectory, ReplicaRole, ReplicasOutput,
     SharedIsr,
@@ -147,6 +149,9 @@ impl ReplicaTable {
     /// The replicas stay as they are until they are updated.
     pub(super) fn set_image(&mut self, delta: &Delta, end: Offset) {
         self.metadata.image = delta.after().clone();
+        for directory in self.directories.iter().filter(|_| self.metadata.config.hosts_store) {
+            StoreLink(directory).set_image(self.metadata.broker, &self.metadata.image);
+        }
         self.removals.on_image(std::mem::replace(&mut self.metadata.end, end));
     }
 
@@ -238,7 +243,7 @@ impl ReplicaTable {
         // configuration sets the default of `min.insync.replicas`.
         let mut affects_all = delta.metadata_version().is_some();
         let mut moved_nodes = BTreeSet::new();
-        for change in delta.configs() {
+        for change in delta.configs().filter(|change| !changes_only_generations(change)) {
             let resource = change.resource();
             if resource.kind == ConfigKind::BROKER {
                 // Any node can change its own settings with each heartbeat. Only its address
@@ -362,10 +367,53 @@ impl ReplicaTable {
             self.compare_with_clean_stop(id, end);
         }
 
+        if log.and_then(|log| log.trust).is_some_and(LogTrust::is_suspect) {
+            self.report_suspect(id);
+        }
+
         // While the controller trusts a replica that has lost entries, it would take any log that
         // contains this log for complete, and would not wait for the other replicas.
         if is_needed && !self.lost.is_incomplete(id) {
             self.log_reporter.insert(id, assigned.leader_epoch, log);
+        }
+    }
+
+    /// Takes a replica out of the ISR and the ELR, from which a controller of an earlier release
+    /// would elect it without a look at its report.
+    fn report_suspect(&mut self, id: PartitionId) {
+        let Some(partition) = self.metadata.image.topics().partition(id) else {
+            return;
+        };
+
+        // The report of a new directory has that effect too, and lets the old one return.
+        let named = partition.directory(self.metadata.broker);
+        let is_replaced = named
+            .is_some_and(|named| !named.is_reserved() && self.directories.get(named).is_none());
+        if self.metadata.is_trusted(&partition) && !is_replaced && !self.lost.is_incomplete(id) {
+            self.lost.mark_incomplete(id);
+            self.report_incomplete(id);
+        }
+    }
+
+    fn report_incomplete(&mut self, id: PartitionId) {
+        if self.is_running {
+            self.replicas.entry(id).and_modify(|replica| replica.directory_in_metadata = None);
+            self.update_replica(id);
+        }
+    }
+
+    /// Lets the storage describe the log once more, if an election is waiting for it.
+    pub(super) fn describe_again(&mut self, id: PartitionId) {
+        let is_leaderless = self.replicas.get(&id).is_some_and(|replica| replica.is_leaderless);
+        if self.is_running && is_leaderless && self.open_directory(id).is_some() {
+            self.pending.assign(id, true);
+        }
+    }
+
+    /// Begins the rebuilds that have waited because they followed too many others.
+    pub(super) fn resume_rebuilds(&mut self) {
+        for id in self.rebuilds.resume() {
+            self.update_replica(id);
         }
     }
 
@@ -394,11 +442,7 @@ impl ReplicaTable {
              copies the lost entries if another replica has them; find out what has removed or damaged its files",
             self.metadata.partition_name(id)
         )));
-
-        if self.is_running {
-            self.replicas.entry(id).and_modify(|replica| replica.directory_in_metadata = None);
-            self.update_replica(id);
-        }
+        self.report_incomplete(id);
     }
 
     /// Queues the removal of found replicas that are not assigned to this broker, and returns the
@@ -658,8 +702,10 @@ impl ReplicaTable {
         let configs =
             self.metadata.image.configs().values(&ConfigResource::topic(topic_name.clone()));
 
+        // A store finds out whether a replica is suspect when it opens the log.
+        let is_opening = !std::mem::replace(&mut replica.is_open, true);
+        let may_be_suspect = is_opening && self.metadata.config.hosts_store;
         replica.is_in_storage = true;
-        replica.is_open = true;
         let partition = self.metadata.image.topics().partition(id);
         let closed = self.lost.to_compare(id);
         Some(AssignedReplica {
@@ -671,7 +717,8 @@ impl ReplicaTable {
             is_unfinished_copy: partition
                 .is_some_and(|state| state.is_unfinished_copy(self.metadata.broker)),
             closed,
-            description: (replica.is_leaderless || closed.is_some()).then(Default::default),
+            description: (replica.is_leaderless || closed.is_some() || may_be_suspect)
+                .then(Default::default),
             configs,
         })
     }

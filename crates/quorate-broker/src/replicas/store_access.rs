@@ -6,6 +6,7 @@ use std::io;
 use quorate_types::{ErrorCode, NodeId, Offset};
 
 pub use super::log_reporter::LogDescription;
+pub use super::store_link::{ReplicaMetadata, StoreLink};
 use super::{
     AssignedReplica, FetchedData, LogEntry, LogPosition, PartitionReplica, PendingReplicaFetch,
     ReplicaFetchRequest, ReplicaLog, ReplicaStorageConfig, SharedIsr,
@@ -23,6 +24,8 @@ pub trait ReplicaAccess<L> {
     fn call_log<T>(&mut self, call: impl FnOnce(&mut L) -> io::Result<T>) -> Result<T, ErrorCode>;
     /// What an election needs to know of the log.
     fn describe_log(&self) -> LogDescription;
+    /// Takes a high watermark that the log has stored.
+    fn restore_high_watermark(&mut self, stored: Offset);
     /// Appends the entry that commits the entries of earlier epochs.
     fn append_empty(&mut self) -> Result<(), ErrorCode>;
     /// Reads committed entries in any role.
@@ -58,6 +61,10 @@ impl<L: ReplicaLog> ReplicaAccess<L> for PartitionReplica<L> {
 
     fn describe_log(&self) -> LogDescription {
         self.describe_log()
+    }
+
+    fn restore_high_watermark(&mut self, stored: Offset) {
+        self.restore_high_watermark(stored);
     }
 
     fn append_empty(&mut self) -> Result<(), ErrorCode> {

@@ -14,7 +14,7 @@
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::__private::SelectionPosition;
+use quorate_metadata::__private::{SelectionPosition, watermarks};
 use quorate_metadata::MetadataImage;
 use quorate_metadata::balancing::DEAD_CONFIG;
 use quorate_protocol::codec::UnknownTags;
@@ -26,7 +26,7 @@ use quorate_types::{BrokerEpoch, ErrorCode, MonoTime, NodeId, Offset};
 
 use super::ClusterControlManager;
 use super::broker_settings::{push_config, push_corrected_settings};
-use super::storage_reports::{handle_disk_report, must_fence_hung_broker};
+use super::storage_reports::{handle_disk_report, handle_store_report, must_fence_hung_broker};
 use crate::context::{ControllerContext, ManagerProposal, check_broker_epoch};
 use crate::error::ApiError;
 use crate::heartbeat::{BrokerControlState, has_applied_registration};
@@ -121,11 +121,12 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         let is_caught_up = has_applied_registration(broker, request);
         let session_timeout = proposal.managers().sessions.config().timeout;
         let controller_epoch = proposal.epoch().0;
+        let has_watermarks = watermarks::has_watermarks(proposal.image(), id);
         let response = |is_fenced, should_shut_down| BrokerHeartbeatResponse {
             is_caught_up,
             is_fenced,
             should_shut_down,
-            unknown_tags: response_tags(request, session_timeout, controller_epoch),
+            unknown_tags: response_tags(request, session_timeout, controller_epoch, has_watermarks),
             ..Default::default()
         };
 
@@ -138,6 +139,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
                 proposal.managers_mut().sessions.record_heartbeat(id, epoch, received_at, applied);
                 proposal.managers_mut().assignment_senders.on_heartbeat(request);
                 handle_disk_report(proposal, request, received_at)?;
+                handle_store_report(proposal, request, was_fenced)?;
                 push_corrected_settings(proposal, request)?;
                 self.replication.handle_log_reports(proposal, request, was_fenced)?;
                 start_state_change(proposal, request, was_fenced)?
@@ -211,6 +213,7 @@ fn response_tags(
     request: &BrokerHeartbeatRequest,
     session_timeout: Duration,
     controller_epoch: i32,
+    awaits_mending: bool,
 ) -> UnknownTags {
     let mut tags = UnknownTags::default();
     if BrokerSession::find_in(&request.unknown_tags).is_some() {
@@ -218,7 +221,8 @@ fn response_tags(
         BrokerSession { timeout_ms, ..Default::default() }.add_to(&mut tags);
     }
     if request.unknown_tags.as_slice().iter().any(|field| field.tag == LogReports::TAG) {
-        LogReportsResponse { controller_epoch, ..Default::default() }.add_to(&mut tags);
+        LogReportsResponse { controller_epoch, awaits_mending, ..Default::default() }
+            .add_to(&mut tags);
     }
     tags
 }

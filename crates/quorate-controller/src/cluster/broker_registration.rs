@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::__private::watermarks;
 use quorate_metadata::balancing::{
     REGISTERED_LABELS_CONFIG, broker_resource, check_config, check_worker_sizes,
 };
@@ -16,7 +17,7 @@ use quorate_types::{
 };
 
 use super::ClusterControlManager;
-use super::broker_settings::{push_registered_settings, requested_configs};
+use super::broker_settings::{push_config, push_registered_settings, requested_configs};
 use super::listeners::check_listener;
 use super::program_level::check_program_level;
 use crate::context::{ControllerContext, ManagerProposal};
@@ -97,8 +98,11 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
                 let is_clean = version >= 3
                     && previous
                         .is_some_and(|broker| broker.epoch.0 == request.previous_broker_epoch);
-                let reason =
-                    if is_clean { IsrRemovalReason::Clean } else { IsrRemovalReason::Unclean };
+                let reason = if is_clean || notices_lost_entries(proposal.image(), request) {
+                    IsrRemovalReason::Clean
+                } else {
+                    IsrRemovalReason::Unclean
+                };
                 let epoch = BrokerEpoch(proposal.next_offset().0);
 
                 // The new process must not be registered before the last step: it could be elected
@@ -132,6 +136,12 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             "broker {id} is registered with epoch {broker_epoch}"
         );
 
+        // The node has gone back to an earlier release in between, and has removed its watermarks.
+        if proposal.image().broker(id).is_some()
+            && !watermarks::has_watermarks(proposal.image(), id)
+        {
+            push_config(proposal, id, watermarks::GENERATIONS_CONFIG, None)?;
+        }
         proposal.push_metadata(register_broker_record(request, fields, metadata_version))?;
         push_registered_settings(proposal, request)?;
         proposal.managers_mut().rejections.on_registered(IncarnationId(request.incarnation_id));
@@ -192,6 +202,14 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         }
         check_supported_features(image, request, kraft_version)
     }
+}
+
+/// Whether the earlier process has left watermarks, with which the new one compares its logs.
+fn notices_lost_entries(image: &MetadataImage, request: &BrokerRegistrationRequest) -> bool {
+    let id = NodeId(request.broker_id);
+    request.features.iter().any(|feature| feature.name == watermarks::FEATURE)
+        && watermarks::has_watermarks(image, id)
+        && !watermarks::stored_generations(image, id).is_empty()
 }
 
 /// Records why a registration is rejected, and returns the error code for the response.

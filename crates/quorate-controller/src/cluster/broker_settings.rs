@@ -21,6 +21,7 @@
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::__private::watermarks;
 use quorate_metadata::ConfigKind;
 use quorate_metadata::balancing::{
     BROKER_CONFIGS, OUT_OF_SPACE_CONFIG, REGISTERED_ADDRESS_CONFIG, REGISTERED_LABELS_CONFIG,
@@ -83,6 +84,11 @@ pub(super) fn push_unregistration<C: ControllerContext>(
 ) -> Result<(), EarlyReturn> {
     proposal.push_metadata(unregister_broker_record(id, epoch))?;
     push_config(proposal, id, OUT_OF_SPACE_CONFIG, None)?;
+
+    // The broker may return with a restored disk, whose replicas would then count.
+    if proposal.image().topics().broker_counts(id).replicas == 0 {
+        push_config(proposal, id, watermarks::GENERATIONS_CONFIG, None)?;
+    }
     push_config(proposal, id, REGISTERED_LABELS_CONFIG, None)?;
     push_config(proposal, id, REGISTERED_ADDRESS_CONFIG, None)?;
     push_config(proposal, id, REGISTERED_WEIGHT_CONFIG, None)

@@ -1,4 +1,4 @@
-//! What the controller does if a broker reports that its storage hangs, or is out of space.
+//! What the controller does with a broker's reports about its storage.
 //!
 //! 1. **A hung broker is fenced,** because it takes no roles. It stays so until its storage
 //!    returns.
@@ -7,14 +7,18 @@
 //! 3. **It is not fenced if it is the only ISR member of a partition,** which would go offline.
 //! 4. **A lack of space is stored in the metadata.** The leaders of the broker's replicas must know
 //!    of it, or their commits would wait for a follower that stores nothing.
+//! 5. **The [generations](watermarks) of a store's directories are stored before the node is
+//!    unfenced, and then at most once in each session timeout.** A disk that is restored from an
+//!    earlier snapshot is noticed.
 //!
-//! Elections avoid both kinds of broker, and no shutdown waits for a hung broker.
+//! Elections avoid a broker that hangs or is out of space, and no shutdown waits for a hung broker.
 
 use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::__private::watermarks;
 use quorate_metadata::balancing::OUT_OF_SPACE_CONFIG;
-use quorate_protocol::extensions::{DiskReport, Extension};
+use quorate_protocol::extensions::{DiskReport, Extension, StoreReport};
 use quorate_protocol::messages::BrokerHeartbeatRequest;
-use quorate_types::{MonoTime, NodeId};
+use quorate_types::{DirectoryId, MonoTime, NodeId};
 
 use super::broker_settings::push_config;
 use crate::context::{ControllerContext, ManagerProposal};
@@ -34,6 +38,43 @@ pub(super) fn handle_disk_report<C: ControllerContext>(
     let directories = directories.take(DiskReport::MAX_DIRECTORIES).map(ToString::to_string);
     let value = Vec::from_iter(directories).join(",");
     push_config(proposal, id, OUT_OF_SPACE_CONFIG, Some(&*value).filter(|ids| !ids.is_empty()))
+}
+
+/// Records the damage that a node of a store reports, and applies rule 5.
+pub(super) fn handle_store_report<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    request: &BrokerHeartbeatRequest,
+    is_fenced: bool,
+) -> Result<(), EarlyReturn> {
+    let id = NodeId(request.broker_id);
+    let report = StoreReport::find_in(&request.unknown_tags);
+    let Some(report) = report.filter(|_| watermarks::has_watermarks(proposal.image(), id)) else {
+        return Ok(());
+    };
+
+    // A late heartbeat must not lower a generation. An absent directory may return.
+    let stored = watermarks::stored_generations(proposal.image(), id);
+    let mut generations = stored.clone();
+    for reported in report.generations.iter().take(StoreReport::MAX_ITEMS) {
+        let directory = DirectoryId(reported.directory_id);
+        match generations.iter_mut().find(|(known, _)| *known == directory) {
+            Some((_, generation)) => *generation = reported.generation.max(*generation),
+            None => generations.insert(0, (directory, reported.generation)),
+        }
+    }
+    generations.truncate(StoreReport::MAX_ITEMS);
+
+    let (image, now) = (proposal.image().clone(), proposal.now());
+    let interval = proposal.managers().sessions.config().timeout;
+    let store = proposal.managers_mut().disks.on_store_report(&image, id, &report);
+    let is_due = is_fenced || store.stored_at.is_none_or(|at| now.since(at) >= interval);
+    if generations == stored || !is_due {
+        return Ok(());
+    }
+
+    store.stored_at = Some(now);
+    let value = watermarks::format_generations(&generations);
+    push_config(proposal, id, watermarks::GENERATIONS_CONFIG, Some(&value))
 }
 
 /// Rules 1 to 3.

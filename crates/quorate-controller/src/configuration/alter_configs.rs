@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_config::node::{DynamicScope, check_dynamic_config};
 use quorate_engine::EarlyReturn;
+use quorate_metadata::__private::watermarks::GENERATIONS_CONFIG;
 use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_metadata::balancing::{
     DEAD_CONFIG, LABELS_CONFIG, MARK_CONFIG, OUT_OF_SPACE_CONFIG, WEIGHT_CONFIG,
@@ -361,6 +362,12 @@ fn check_protected_values(
         if name == OUT_OF_SPACE_CONFIG {
             let message = format!(
                 "Only the controller sets {name}, and removes it when the broker has room."
+            );
+            return Err(ApiError::new(ErrorCode::InvalidConfig, message));
+        }
+        if name == GENERATIONS_CONFIG {
+            let message = format!(
+                "Only the controller sets {name}, by which a node notices a restored disk."
             );
             return Err(ApiError::new(ErrorCode::InvalidConfig, message));
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_metadata::{MetadataImage, PartitionId};
-use quorate_protocol::extensions::{DiskReport, TopicSizes};
+use quorate_protocol::extensions::{DiskReport, StoreReport, TopicSizes};
 use quorate_protocol::records::MetadataRecord;
 use quorate_types::{DiskSpace, MonoTime, NodeId, Offset, TopicId};
 
@@ -23,6 +23,15 @@ pub(crate) struct ReportedDisks {
     brokers: im::OrdMap<NodeId, LastHeartbeat>,
     /// The size of each partition on its leader, by the partition's index.
     sizes: im::OrdMap<TopicId, Arc<Vec<u64>>>,
+    stores: im::OrdMap<NodeId, ReportedStore>,
+}
+
+/// What is known of a node of a store.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ReportedStore {
+    /// When this controller has last stored the node's generations.
+    pub stored_at: Option<MonoTime>,
+    damaged: BTreeMap<PartitionId, Offset>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,7 +66,12 @@ pub(crate) struct ReportedCopy {
 
 impl ReportedDisks {
     pub(crate) fn new(now: MonoTime) -> ReportedDisks {
-        ReportedDisks { active_since: now, brokers: im::OrdMap::new(), sizes: im::OrdMap::new() }
+        ReportedDisks {
+            active_since: now,
+            brokers: im::OrdMap::new(),
+            sizes: im::OrdMap::new(),
+            stores: im::OrdMap::new(),
+        }
     }
 
     /// Whether the broker neither has a usable measurement, nor may be about to send one.
@@ -149,6 +163,30 @@ impl ReportedDisks {
         }
     }
 
+    pub(crate) fn on_store_report(
+        &mut self,
+        image: &MetadataImage,
+        broker: NodeId,
+        report: &StoreReport,
+    ) -> &mut ReportedStore {
+        let entries = report.damaged.iter().take(StoreReport::MAX_ITEMS).filter_map(|entry| {
+            let id = PartitionId::new(TopicId(entry.topic_id), entry.index);
+            image.topics().partition(id)?.has_replica(broker).then_some((id, Offset(entry.offset)))
+        });
+        let store = self.stores.entry(broker).or_default();
+        store.damaged = entries.collect();
+        store
+    }
+
+    /// The entries that a node of a store cannot read, and that no running replica can supply.
+    pub(crate) fn damaged_entries(
+        &self,
+        broker: NodeId,
+    ) -> impl Iterator<Item = (PartitionId, Offset)> {
+        let damaged = self.stores.get(&broker).into_iter().flat_map(|store| &store.damaged);
+        damaged.map(|(id, offset)| (*id, *offset))
+    }
+
     fn store_sizes(&mut self, image: &MetadataImage, broker: NodeId, reported: &TopicSizes) {
         let Some(topic) = image.topics().by_id(TopicId(reported.topic_id)) else {
             return;
@@ -174,9 +212,11 @@ impl ReportedDisks {
             // A new process may have another disk.
             MetadataRecord::RegisterBroker(record) => {
                 self.brokers.remove(&NodeId(record.broker_id));
+                self.stores.remove(&NodeId(record.broker_id));
             }
             MetadataRecord::UnregisterBroker(record) => {
                 self.brokers.remove(&NodeId(record.broker_id));
+                self.stores.remove(&NodeId(record.broker_id));
             }
             MetadataRecord::RemoveTopic(record) => {
                 self.sizes.remove(&TopicId(record.topic_id));

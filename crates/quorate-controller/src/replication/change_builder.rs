@@ -31,7 +31,9 @@ use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{DirectoryId, NodeId, Uuid};
 
 use super::election::{Election, LeaderCandidates, elect_leader};
-use super::unclean_recovery::{Winner, collect_evidence, decide, is_returning};
+use super::unclean_recovery::{
+    ElectionReason, Winner, can_lead_from_elr, collect_evidence, decide, is_returning,
+};
 use crate::partitions::active_brokers::{ActiveBrokers, default_directory};
 
 /// The leader field of a record that does not change the leader.
@@ -275,8 +277,13 @@ impl<'a> PartitionChangeBuilder<'a> {
         let partition = self.partition;
         let acceptable = |node| active.can_lead(partition, node);
 
+        let is_electable = |node| {
+            acceptable(node)
+                && (!self.target_isr.is_empty()
+                    || can_lead_from_elr(active, self.id, partition, node))
+        };
         let clean =
-            elect_leader(rules.election, candidates, acceptable, |node| active.is_marked(node));
+            elect_leader(rules.election, candidates, is_electable, |node| active.is_marked(node));
         let winner = if clean.is_none() { self.recover(rules, active) } else { None };
         let elected = clean.or(winner.map(|winner| winner.id));
         if elected == self.partition.leader {
@@ -288,6 +295,10 @@ impl<'a> PartitionChangeBuilder<'a> {
             return false;
         };
         self.unclean_winner = winner;
+
+        // This winner is as good as a member of the ELR, whose other members stay witnesses.
+        let is_proven = winner.is_some_and(|winner| winner.reason == ElectionReason::NewestLog);
+        let winner = winner.filter(|_| !is_proven);
 
         // The logs of the other replicas may differ from the log of a leader from outside the ISR,
         // so they must catch up with that leader first.
@@ -303,7 +314,7 @@ impl<'a> PartitionChangeBuilder<'a> {
             } else if self.partition.has_unknown_isr() && !winner.proof.may_lose_records() {
                 record.leader_recovery_state = LeaderRecovery::Recovered.to_wire();
             }
-        } else if self.target_elr.contains(&leader) {
+        } else if is_proven || self.target_elr.contains(&leader) {
             self.target_isr = NodeList::from([leader]);
             self.target_elr.retain(|node| *node != leader);
 

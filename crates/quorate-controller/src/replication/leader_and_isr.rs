@@ -20,8 +20,8 @@ use crate::partitions::isr_removals::IsrRemovalPosition;
 /// Why a broker leaves all ISRs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IsrRemovalReason {
-    /// The broker is fenced, or has restarted after a clean shutdown. It has all records that it
-    /// acknowledged, so it can join ELRs.
+    /// The broker is fenced, has restarted after a clean shutdown, or stores watermarks. It has all
+    /// records that it acknowledged, or will report their loss, so it can join ELRs.
     Clean,
     /// The broker has restarted after an unclean shutdown and may have lost records, so it also
     /// leaves the ELRs.

@@ -339,6 +339,8 @@ impl BrokerReads {
                 log: Some(log),
                 is_durable: false,
                 max_unsynced_entries: 0,
+                trust: Default::default(),
+                was_in_elr: false,
             };
             proposal.soft_state_mut().managers.reported_logs.insert(wanted.id, report);
             proposal.spend_budget(1);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_metadata::__private::SelectionPosition;
+use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_metadata::{BrokerRegistration, MetadataImage, PartitionId};
 use quorate_protocol::extensions::{Extension, LogReport, LogReports, WorkerRegistration};
 use quorate_protocol::messages::BrokerHeartbeatRequest;
@@ -74,6 +75,9 @@ pub(super) struct ReceivedReport {
     pub(super) is_durable: bool,
     /// How many uncommitted entries a crash can have taken from the log of a durable leader.
     pub(super) max_unsynced_entries: i32,
+    /// Counts only for a broker that stores watermarks.
+    pub(super) trust: LogTrust,
+    pub(super) was_in_elr: bool,
 }
 
 /// An unbroken series of failed reads from one process of a broker.
@@ -138,6 +142,16 @@ impl ReportedLogs {
 
     pub(super) fn insert(&mut self, id: PartitionId, report: ReceivedReport) {
         let received = self.partitions.entry(id).or_default();
+
+        // Mending only ends, so such a report was delayed, and its broker would not correct it.
+        let is_later = |other: &ReceivedReport| {
+            (other.broker, other.broker_epoch, other.leader_epoch)
+                == (report.broker, report.broker_epoch, report.leader_epoch)
+                && other.trust != LogTrust::Mending
+        };
+        if report.trust == LogTrust::Mending && received.iter().any(is_later) {
+            return;
+        }
         received.retain(|earlier| earlier.broker != report.broker);
         received.push(report);
     }
@@ -195,6 +209,8 @@ impl ReportedLogs {
                         .map(|epochs| LogEpochs::from_wire(report.start, epochs)),
                     is_durable: report.is_durable,
                     max_unsynced_entries: report.max_unsynced_entries,
+                    trust: LogTrust::from_wire(report.trust),
+                    was_in_elr: report.was_in_elr,
                 },
             );
         }

@@ -54,6 +54,20 @@ pub fn balancer_problems(
         );
         problems.push(Problem::new(ProblemKind::HungStorage, Some(id), summary));
     }
+    for (&(id, offset), nodes) in status.damaged_entries.iter().take(MAX_EXAMPLES) {
+        let brokers =
+            Vec::from_iter(nodes.iter().map(|node| format!("broker {node}"))).join(" and ");
+        let summary = format!(
+            "The entry at offset {offset} of the partition {id} is damaged on {brokers}, and no running \
+             replica can supply it; start the other replicas, or else create the empty file {id}.salvage \
+             beside each damaged log and restart those nodes, which drops all entries from there on"
+        );
+        let topic = image.topics().by_id(id.topic).filter(|_| shows_names);
+        problems.push(Problem {
+            detail: topic.map(|topic| format!("its topic is {}", topic.name())),
+            ..Problem::new(ProblemKind::DamagedEntry, nodes.first().copied(), summary)
+        });
+    }
     for id in BTreeSet::from_iter(image.brokers_out_of_space()).into_iter().take(MAX_EXAMPLES) {
         let summary = format!(
             "Broker {id} is out of space, so it stores no entries; delete a topic, lower a retention, or remove other files"

@@ -114,6 +114,8 @@ problem_kinds! {
     HungStorage = "hungStorage",
     /// The controller cannot read the logs of a stock broker, which it must compare after a crash.
     UnreadableBroker = "unreadableBroker",
+    /// A replica of a store has a damaged entry, and no running replica can supply it.
+    DamagedEntry = "damagedEntry",
 }
 
 impl ProblemKind {
@@ -130,6 +132,7 @@ impl ProblemKind {
                 | RefusedBroker
                 | OutOfSpace
                 | HungStorage
+                | DamagedEntry
                 | OfflinePartitions
                 | PartitionsBelowMinIsr
                 | UnownedShards

@@ -29,7 +29,7 @@ pub struct LogReport {
     pub topic_id: Uuid,
     /// The partition's index.
     pub index: i32,
-    /// The leader epoch in which the partition has no leader. The log cannot change in that epoch.
+    /// The leader epoch in which the partition has no leader. Only mending changes the log then.
     pub leader_epoch: i32,
     /// The start of the log. All earlier entries were committed, and are trimmed.
     pub start: i64,
@@ -44,6 +44,14 @@ pub struct LogReport {
     /// leave a follower with so many more entries, none of which is committed.
     #[field(tag = 1)]
     pub max_unsynced_entries: i32,
+    /// What the replica's watermark shows: 1 if the log is intact, 2 if it seems so after a crash,
+    /// 3 if it may have lost entries, and 4 while it is being mended. It is 0 without a watermark.
+    #[field(tag = 2)]
+    pub trust: i8,
+    /// Whether the replica has left the ELR in this leader epoch, to be mended. Nothing is
+    /// committed meanwhile.
+    #[field(tag = 3)]
+    pub was_in_elr: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }
@@ -71,6 +79,9 @@ pub struct LogReportsResponse {
     /// The epoch of the active controller. Reports are not replicated, so a broker sends all its
     /// reports again when this epoch changes.
     pub controller_epoch: i32,
+    /// Whether elections wait for a log that is being mended. Only a store's node is told.
+    #[field(tag = 0)]
+    pub awaits_mending: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

@@ -30,6 +30,7 @@
 //! | 10022 | Fetch, DescribeCluster | [`ConfirmedRead`] |
 //! | 10023 | the response to CallManager | [`ManagerCallStatus`] |
 //! | 10024 | DescribeCluster | [`RegisteredControllers`] |
+//! | 10025 | the request BrokerHeartbeat | [`StoreReport`] |
 //!
 //! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside
 //! Kafka's, because the same code dispatches them: [CallManager](crate::messages::call_manager),
@@ -59,6 +60,7 @@ mod quorum;
 mod service;
 mod shards;
 mod snapshot;
+mod store_report;
 
 pub use balancing::{BrokerLabels, ShardLoad, ShardLoads};
 pub use broker_session::BrokerSession;
@@ -84,6 +86,7 @@ pub use snapshot::{
     EpochStartData, OffsetAndEpochData, RecoveryPointData, ReplacedLogData, SnapshotEpochs,
     SnapshotRecoveries,
 };
+pub use store_report::{DamagedEntry, DirectoryGeneration, StoreReport};
 
 use crate::codec::{Message, RawTaggedField, Reader, UnknownTags};
 

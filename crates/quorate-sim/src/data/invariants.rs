@@ -79,6 +79,8 @@ pub(super) struct DataInvariants {
     pub(super) forced_elections: u64,
     /// Whether the logs lose nothing in a crash.
     pub(super) syncs_appends: bool,
+    /// Whether the logs notice their own losses.
+    pub(super) has_watermarks: bool,
 }
 
 /// The start of a process after a stop that the simulator has seen to be clean.
@@ -99,6 +101,8 @@ struct PartitionHistory {
     /// The replicas whose directory in the metadata shows that their disk is new, until they are in
     /// sync again.
     replaced: BTreeSet<NodeId>,
+    /// Whether a reassignment has ever added a replica, or one has begun outside the ISR.
+    has_had_copies: bool,
     /// The brokers from which a repair has ever removed the replica.
     removed: BTreeSet<NodeId>,
     /// The replicas on inactive brokers or in offline directories.
@@ -124,6 +128,7 @@ impl DataInvariants {
             leader_changes: 0,
             forced_elections: 0,
             syncs_appends: false,
+            has_watermarks: false,
         }
     }
 
@@ -178,6 +183,13 @@ impl DataInvariants {
     pub(super) fn undecided_partitions(&self) -> Vec<PartitionId> {
         let is_undecided = |history: &PartitionHistory| {
             let PartitionHistory { state, losses, unavailable, erased, .. } = history;
+            if self.has_watermarks && self.settings.has_elr && !state.has_unknown_isr() {
+                let has_no_witness = state.isr.is_empty() && state.elr.is_empty();
+                return has_no_witness
+                    && unavailable.iter().all(|replica| state.is_presumed_empty(*replica))
+                    && (!erased.is_empty() || history.has_had_copies);
+            }
+
             let is_intact = |leader: NodeId| {
                 self.syncs_appends
                     && !erased.contains(&leader)
@@ -613,6 +625,9 @@ impl PartitionHistory {
             !has_joined_isr && has_real_directory(partition, *node)
         });
 
+        let is_first = self.state.replicas.is_empty();
+        self.has_had_copies |= !partition.adding.is_empty()
+            || (is_first && partition.isr.len() < partition.replicas.len());
         self.leaderless_since =
             partition.leader.is_none().then(|| self.leaderless_since.unwrap_or(now));
         self.state = partition.clone();

@@ -69,6 +69,11 @@
 //! - Each request gets exactly one response, and each replica serves reads after the faults.
 //! - A damaged replica is rebuilt without a restart when another replica leads.
 //!
+//! A run with the default settings ends with an outage in which bits flip, bytes become unreadable,
+//! files are cut or deleted, disks are restored, or a machine stays dead. Each entry keeps a good
+//! copy. So no write may be lost, no election may raise an alarm, and the partitions must return
+//! and become whole without an operator.
+//!
 //! The promises about tokens and reads end for a write that an election has [lost](LostWrites). A
 //! leader without which an election was forced may also serve stale reads.
 //!
@@ -102,7 +107,7 @@
 //! - Damage to bytes that were synced (unit tests of the example's log).
 //! - `acks=1`, new producer epochs, and replication through `on_follower_caught_up`.
 //! - In the store: the driver with its handshake and TLS, large entries, the limits on queues and
-//!   jobs, the forgetting of writers, and damage that really changes bytes.
+//!   jobs, the forgetting of writers, and damage in the blind spot of the watermarks.
 
 mod brokers;
 mod clients;

@@ -302,9 +302,17 @@ impl<R: Replication> DataSimulation<R> {
                 .iter()
                 .chain(&partition.elr)
                 .filter(|node| !partition.is_presumed_empty(**node));
+
+            // A witness that has crashed needs a second log that is not suspect.
+            let is_trusted =
+                |node: &&NodeId| !is_dead(node) && !partition.is_presumed_empty(**node);
+            let lacks_second_log = self.invariants.has_watermarks
+                && self.invariants.settings.min_isr > 1
+                && partition.replicas.len() > 2
+                && partition.replicas.iter().filter(is_trusted).count() < 2;
             partition.leader.is_none()
                 && partition.replicas.iter().any(is_dead)
-                && complete.all(is_dead)
+                && (complete.all(is_dead) || lacks_second_log)
         })
     }
 }

@@ -14,6 +14,7 @@ use serde::Serialize;
 use super::manager_workload::{AnyWorkload, ManagerWorkload};
 use super::settings::DurabilitySettings;
 use super::simulation::{DataEvent, DataSimulation};
+use super::store::disk_faults::TIMEOUT_SESSIONS;
 use super::{Disaster, LostWrites, Replication, repair, storage_duties};
 use crate::kafka::driver::{Run, Workload};
 use crate::kafka::faults::{BrokerFault, FaultMix};
@@ -99,7 +100,7 @@ fn run_seed<R: Replication>(
     disaster: Option<Disaster>,
 ) -> RunReport<DataStats> {
     let run = Run { seed, options };
-    run.drive(new_simulation::<R>(run, controller, workload, disaster))
+    run.drive(new_simulation::<R>(run, controller, workload, disaster, false))
 }
 
 pub(super) fn new_simulation<R: Replication>(
@@ -107,6 +108,7 @@ pub(super) fn new_simulation<R: Replication>(
     controller: ControllerConfig,
     workload: Option<Box<dyn AnyWorkload>>,
     disaster: Option<Disaster>,
+    has_watermarks: bool,
 ) -> DataSimulation<R> {
     let Run { seed, options } = run;
     let mut rng = Rng::new(seed);
@@ -129,8 +131,14 @@ pub(super) fn new_simulation<R: Replication>(
     }
     spec.has_elr = settings.has_elr;
     spec.unclean_recovery_timeout = settings.recovery_timeout;
+    if has_watermarks {
+        // The invariants keep the long timeout, so they excuse no loss by a skipped replica.
+        let timeout = spec.session_timeout * TIMEOUT_SESSIONS;
+        spec.unclean_recovery_timeout = settings.recovery_timeout.min(timeout);
+    }
 
     let mut simulation = DataSimulation::<R>::new(run.new_nodes(spec, rng), settings);
+    simulation.invariants.has_watermarks = has_watermarks;
     simulation.workload = workload;
     simulation.faults.disaster = disaster;
     simulation.has_repair = has_repair;
@@ -242,6 +250,9 @@ impl<R: Replication> Workload for DataSimulation<R> {
                 self.let_follower_return_late()?;
             }
             self.compare_replicas()?;
+            if is_safe {
+                self.if_store(DataSimulation::run_disk_faults)?;
+            }
         }
         self.if_store(DataSimulation::wait_for_responses)
     }
@@ -411,7 +422,7 @@ impl<R: Replication> DataSimulation<R> {
 
     /// Whether all replicas are in the ISR, and have the same records, and know that those are
     /// committed.
-    fn is_in_sync(&mut self) -> Result<bool, InvariantViolation> {
+    pub(super) fn is_in_sync(&mut self) -> Result<bool, InvariantViolation> {
         for id in self.partitions.clone() {
             let isr_size = self.image().topics().partition(id).map_or(0, |state| state.isr.len());
             let last_committed = self.invariants.last_committed_offset(id);

@@ -298,6 +298,7 @@ impl<R: Replication> DataSimulation<R> {
         let log = R::with_replica(&mut process.storage, id, |replica| {
             LogContents::read(id, broker, process.incarnation, replica, archive)
         });
-        log.filter(|log| log.is_ok() || !process.has_failed_sync)
+        let may_be_damaged = process.has_failed_sync || self.store.damaged_disks.contains(&broker);
+        log.filter(|log| log.is_ok() || !may_be_damaged)
     }
 }

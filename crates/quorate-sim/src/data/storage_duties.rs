@@ -504,7 +504,10 @@ impl<R: Replication> Broker<R> {
     /// Removes the last byte of the largest file after a clean stop. Returns the path of that file.
     fn stop_and_damage(&mut self) -> Outcome<PathBuf> {
         self.close()?;
-        let largest = self.files.files().into_iter().max_by_key(|(_, bytes)| bytes.len());
+
+        // Zeros may be space that the storage has only reserved.
+        let size = |(_, bytes): &(_, Vec<u8>)| bytes.iter().filter(|byte| **byte != 0).count();
+        let largest = self.files.files().into_iter().max_by_key(size);
         let (path, bytes) = largest.ok_or("the log has no file")?;
 
         let file = succeeds("the disk", self.files.open(&path, OpenMode::Write))?;

@@ -124,6 +124,15 @@ impl MemVfs {
         self.disk().faults.failing_read_path = part.map(str::to_owned);
     }
 
+    /// Makes all reads of one byte of a file fail, also after a crash. If the fault `is_curable`, a
+    /// write of that byte ends it, as on a disk that remaps its bad sectors.
+    ///
+    /// # Errors
+    /// If the file does not exist.
+    pub fn make_unreadable(&self, path: &Path, position: u64, is_curable: bool) -> io::Result<()> {
+        self.disk().make_unreadable(path, position, is_curable)
+    }
+
     /// The number of syncs so far.
     pub fn sync_count(&self) -> u64 {
         self.disk().syncs

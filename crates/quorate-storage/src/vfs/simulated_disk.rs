@@ -21,6 +21,10 @@ struct FileContent {
     durable_bytes: Vec<u8>,
     /// The first position that has changed since the last sync.
     dirty_from: Option<usize>,
+    /// Whether the file was shortened since the last sync.
+    is_shortened: bool,
+    /// The bytes whose reads fail, each with whether a write cures it.
+    unreadable: BTreeMap<usize, bool>,
     /// How many handles are open.
     handles: usize,
 }
@@ -38,16 +42,25 @@ impl FileContent {
         }
         self.bytes[position..end].copy_from_slice(bytes);
         self.mark_dirty(position);
+        self.unreadable.retain(|at, is_curable| !(*is_curable && (position..end).contains(at)));
     }
 
     fn truncate(&mut self, len: usize) {
         if len != self.bytes.len() {
             self.mark_dirty(len.min(self.bytes.len()));
+            self.is_shortened |= len < self.bytes.len();
+            self.unreadable.retain(|at, _| *at < len);
             self.bytes.resize(len, 0);
         }
     }
 
+    /// The length below which no crash shortens the file. A write in place harms no other bytes.
+    fn stable_len(&self) -> usize {
+        if self.is_shortened { 0 } else { self.durable_bytes.len() }
+    }
+
     fn sync(&mut self) {
+        self.is_shortened = false;
         if let Some(from) = self.dirty_from.take() {
             // The data of an earlier failed sync is lost, and reads as zeros.
             self.durable_bytes.resize(from, 0);
@@ -65,7 +78,8 @@ impl FileContent {
             return;
         }
 
-        self.durable_bytes.resize(from + rng.index(self.bytes.len() - from + 1), 0);
+        let len = from + rng.index(self.bytes.len() - from + 1);
+        self.durable_bytes.resize(len.max(self.stable_len()), 0);
         let pages = self.durable_bytes.chunks_mut(page_bytes).zip(self.bytes.chunks(page_bytes));
         for (durable, current) in pages.skip(from / page_bytes) {
             if !rng.one_in(3) {
@@ -81,17 +95,18 @@ impl FileContent {
             && !rng.one_in(3)
         {
             let kept = rng.index(self.bytes.len() - from + 1);
-            self.durable_bytes.resize(from, 0);
-            self.durable_bytes.extend_from_slice(&self.bytes[from..from + kept]);
+            self.durable_bytes.resize(self.stable_len().max(from + kept), 0);
+            self.durable_bytes[from..from + kept].copy_from_slice(&self.bytes[from..from + kept]);
             if rng.one_in(2) {
                 // The length is durable, but the data is not.
                 let zeros = rng.index(self.bytes.len() - from - kept + 1);
-                self.durable_bytes.resize(from + kept + zeros, 0);
+                self.durable_bytes.resize(self.durable_bytes.len().max(from + kept + zeros), 0);
             }
         }
 
         self.bytes = self.durable_bytes.clone();
         self.dirty_from = None;
+        self.is_shortened = false;
         self.handles = 0;
     }
 }
@@ -298,9 +313,12 @@ impl SimulatedDisk {
             return Err(io::Error::from_raw_os_error(EIO));
         }
 
-        let bytes = &self.content(id)?.bytes;
+        let FileContent { bytes, unreadable, .. } = self.content(id)?;
         let from = usize::try_from(position).map_or(bytes.len(), |at| at.min(bytes.len()));
         let count = buffer.len().min(bytes.len() - from);
+        if unreadable.range(from..from + count).next().is_some() {
+            return Err(io::Error::from_raw_os_error(EIO));
+        }
         buffer[..count].copy_from_slice(&bytes[from..from + count]);
         Ok(count)
     }
@@ -323,6 +341,17 @@ impl SimulatedDisk {
         if fits < bytes.len() {
             return Err(io::Error::from_raw_os_error(ENOSPC));
         }
+        Ok(())
+    }
+
+    pub(super) fn make_unreadable(
+        &mut self,
+        path: &Path,
+        position: u64,
+        is_curable: bool,
+    ) -> io::Result<()> {
+        let id = self.find_file(path)?;
+        self.content_mut(id)?.unreadable.insert(position as usize, is_curable);
         Ok(())
     }
 

@@ -5,9 +5,10 @@
 //! | `7.segment` | the segment with the number 7 |
 //! | `3-7.range` | nothing; the name says that the log consists of the segments 3 to 7 |
 //! | `summary` | the header that the next segment would have had at the last clean stop |
-//! | `damaged` | nothing; it keeps the next start from taking damage for the trace of a crash |
+//! | `damaged` | nothing; a release without watermarks has found damage, which is no torn write |
 //! | `salvage` | nothing; an operator creates it to keep the readable prefix of a damaged log |
-//! | `….1.stray` | quarantined bytes, which are never read again |
+//! | `7-1.cut.stray` | bytes that were cut from segment 7, and are [kept](super::kept) for a while |
+//! | `….1.stray` | a quarantined file, which only an operator removes |
 //!
 //! The range reveals a missing segment. One rename changes it atomically, and needs no free space.
 //! A log that has only segment 0 needs no range, and an empty log needs no file.
@@ -19,14 +20,19 @@ use std::sync::Arc;
 
 use bytes::BufMut;
 use quorate_metadata::PartitionId;
-use quorate_storage::vfs::{OpenMode, Vfs, VfsFile};
+use quorate_storage::vfs::{OpenMode, Vfs, VfsFile, read_full, replace_file};
 use quorate_types::TopicId;
 
 use super::records::RecordReader;
 use crate::codec::PutField;
+use crate::io_errors::{classify, lacks_descriptor};
+use crate::watermarks;
 
-/// `ENFILE` and `EMFILE`, which have no `ErrorKind`.
-const TOO_MANY_OPEN_FILES: [i32; 2] = [23, 24];
+/// A copy skips unreadable bytes in blocks of this size.
+const BLOCK_BYTES: u64 = 4096;
+
+/// A longer rest of a file is not copied whole, so that the copy needs bounded memory.
+const MAX_COPY_BYTES: u64 = 160 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LogFile {
@@ -35,6 +41,8 @@ pub(crate) enum LogFile {
     Summary,
     Damaged,
     Salvage,
+    /// The segment, and a number that makes the name unique.
+    Kept(u64, u64),
 }
 
 impl LogFile {
@@ -51,6 +59,10 @@ impl LogFile {
                 let (first, last) = range.split_once('-')?;
                 LogFile::Range(number(first)?, number(last)?)
             }
+            Some((numbers, "cut.stray")) => {
+                let (segment, count) = numbers.split_once('-')?;
+                LogFile::Kept(number(segment)?, number(count)?)
+            }
             None if suffix == "summary" => LogFile::Summary,
             None if suffix == "damaged" => LogFile::Damaged,
             None if suffix == "salvage" => LogFile::Salvage,
@@ -66,13 +78,17 @@ impl LogFile {
             LogFile::Summary => format!("{partition}.summary"),
             LogFile::Damaged => format!("{partition}.damaged"),
             LogFile::Salvage => format!("{partition}.salvage"),
+            LogFile::Kept(segment, count) => format!("{partition}.{segment}-{count}.cut.stray"),
         }
     }
 }
 
 /// Whether a store writes files with this name.
 pub fn is_log_file(name: &str) -> bool {
-    LogFile::parse(name).is_some() || name.ends_with(".stray")
+    let name = name.trim_suffix(".tmp");
+    LogFile::parse(name).is_some()
+        || name.ends_with(".stray")
+        || watermarks::FILE_NAMES.contains(&name)
 }
 
 /// The files of one log. Each error names its file.
@@ -87,6 +103,39 @@ pub(crate) struct LogFiles {
 impl LogFiles {
     pub(crate) fn path(&self, file: LogFile) -> PathBuf {
         self.directory.join(file.name(self.partition))
+    }
+
+    pub(super) fn ranges(&self) -> Vec<(u64, u64)> {
+        let ranges = self.existing.iter().filter_map(|file| match *file {
+            LogFile::Range(first, last) => Some((first, last)),
+            _ => None,
+        });
+        ranges.collect()
+    }
+
+    /// The first and the last segment, if exactly one valid range names them.
+    pub(super) fn range(&self) -> Option<(u64, u64)> {
+        match self.ranges()[..] {
+            [(first, last)] if first <= last => Some((first, last)),
+            _ => None,
+        }
+    }
+
+    pub(super) fn segment_numbers(&self) -> Vec<u64> {
+        let numbers = self.existing.iter().filter_map(|file| match *file {
+            LogFile::Segment(number) => Some(number),
+            _ => None,
+        });
+        numbers.collect()
+    }
+
+    pub(super) fn kept(&self) -> Vec<LogFile> {
+        self.existing.range(LogFile::Kept(0, 0)..).copied().collect()
+    }
+
+    /// The length of a file, which is 0 if it does not exist.
+    pub(super) fn size(&self, file: LogFile) -> io::Result<u64> {
+        self.vfs.file_size(&self.path(file)).map_err(|error| self.error(file, error))
     }
 
     pub(super) fn open(&self, file: LogFile, mode: OpenMode) -> io::Result<Arc<dyn VfsFile>> {
@@ -153,22 +202,116 @@ impl LogFiles {
         Ok(())
     }
 
-    /// An unused path for quarantined bytes of `file`.
-    pub(super) fn stray_path(&self, file: LogFile) -> PathBuf {
-        let name = file.name(self.partition);
-        let path = |number: u64| self.directory.join(format!("{name}.{number}.stray"));
-        let unused = (1..).find(|number| !self.vfs.exists(&path(*number)));
-        path(unused.unwrap_or_default())
+    pub(super) fn sync(&self, file: LogFile) -> io::Result<()> {
+        self.open(file, OpenMode::Write)?.sync().map_err(|error| self.failure(file, error))
     }
 
-    pub(super) fn quarantine(&mut self, file: LogFile) -> io::Result<()> {
-        match self.vfs.rename(&self.path(file), &self.stray_path(file)) {
+    /// Durably shortens a file.
+    pub(super) fn truncate(&self, file: LogFile, bytes: u64) -> io::Result<()> {
+        let opened = self.open(file, OpenMode::Write)?;
+        let result = opened.truncate(bytes).and_then(|()| opened.sync());
+        result.map_err(|error| self.failure(file, error))
+    }
+
+    /// Durably leaves this range as the only one.
+    pub(super) fn replace_ranges(&mut self, first: u64, last: u64) -> io::Result<()> {
+        self.sync_directory()?;
+        let range = LogFile::Range(first, last);
+        let mut others = self.ranges().into_iter().map(|(first, last)| LogFile::Range(first, last));
+        match others.next() {
+            Some(old) if old == range => {}
+            Some(old) => self.rename(old, range)?,
+            None => drop(self.create(range, &[])?),
+        }
+        others.filter(|other| *other != range).try_for_each(|other| self.remove(other))?;
+        self.sync_directory()
+    }
+
+    /// Durably replaces damaged bytes of a segment, which may be missing.
+    pub(super) fn overwrite(&mut self, number: u64, position: u64, bytes: &[u8]) -> io::Result<()> {
+        let name = LogFile::Segment(number);
+        let file = self.open(name, OpenMode::Write)?;
+        self.existing.insert(name);
+
+        let mut stored = vec![0; bytes.len()];
+        let written = file.write_at(position, bytes);
+        if written.and_then(|()| read_full(&*file, position, &mut stored)).is_ok()
+            && stored == bytes
+        {
+            file.sync().map_err(|error| self.failure(name, error))?;
+            return self.sync_directory();
+        }
+
+        // The disk has not remapped its bad sector, so the segment moves to other blocks.
+        let copy = || {
+            let mut copy = read_readable(&*file, 0, position)?;
+            copy.extend(bytes);
+            copy.extend(read_readable(&*file, copy.len() as u64, file.len()?)?);
+            replace_file(&*self.vfs, &self.path(name), &copy)
+        };
+        copy().map_err(|error| self.error(name, error))
+    }
+
+    fn unused_kept_file(&self, number: u64) -> LogFile {
+        let mut names = (1..).map(|count| LogFile::Kept(number, count));
+        names.find(|name| !self.existing.contains(name)).expect("a set is finite")
+    }
+
+    /// Takes a whole segment out of the log.
+    pub(super) fn keep_segment(&mut self, number: u64) -> io::Result<()> {
+        let name = LogFile::Segment(number);
+        if !self.vfs.exists(&self.path(name)) {
+            return self.remove(name);
+        }
+        self.rename(name, self.unused_kept_file(number))
+    }
+
+    /// Durably copies the bytes of a segment from a position on, if the disk has room for them.
+    pub(super) fn keep_bytes(&mut self, number: u64, position: u64) {
+        let name = LogFile::Segment(number);
+        let kept = self.unused_kept_file(number);
+        let mut keep = || -> io::Result<()> {
+            let file = self.open(name, OpenMode::Read)?;
+            let bytes =
+                read_readable(&*file, position, file.len()?.min(position + MAX_COPY_BYTES))?;
+            if bytes.iter().all(|byte| *byte == 0) {
+                return Ok(());
+            }
+
+            let space = self.vfs.space(&self.directory)?;
+            let needed = bytes.len() as u64;
+            if space.is_some_and(|it| it.available_bytes < needed + it.min_available_bytes()) {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            self.create(kept, &bytes)?.sync()?;
+            tracing::warn!(
+                "{needed} bytes that are cut from a log are in {}",
+                self.path(kept).display()
+            );
+            self.sync_directory()
+        };
+        if let Err(error) = keep() {
+            let path = self.path(name);
+            tracing::warn!("the bytes that are cut from {} are not kept: {error}", path.display());
+        }
+    }
+
+    /// Renames a file so that it belongs to no log any more.
+    fn quarantine(&mut self, file: LogFile) -> io::Result<()> {
+        let name = file.name(self.partition);
+        let paths = (1..).map(|number| self.directory.join(format!("{name}.{number}.stray")));
+        let unused = paths.into_iter().find(|path| !self.vfs.exists(path)).unwrap_or_default();
+        match self.vfs.rename(&self.path(file), &unused) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.error(file, error)),
             _ => {
                 self.existing.remove(&file);
                 Ok(())
             }
         }
+    }
+
+    pub(super) fn quarantine_kept(&mut self) -> io::Result<()> {
+        self.kept().into_iter().try_for_each(|file| self.quarantine(file))
     }
 
     /// Durably deletes or quarantines all files. The range goes after the segments, so what a crash
@@ -179,20 +322,13 @@ impl LogFiles {
         }
         for file in self.existing.clone() {
             match file {
-                LogFile::Segment(_) | LogFile::Range(..) if keeps_bytes => self.quarantine(file)?,
+                LogFile::Segment(_) | LogFile::Range(..) | LogFile::Kept(..) if keeps_bytes => {
+                    self.quarantine(file)?
+                }
                 _ => self.remove(file)?,
             }
         }
         self.sync_directory()
-    }
-
-    pub(super) fn mark_as_damaged(&mut self) {
-        if self.existing.contains(&LogFile::Damaged) {
-            return;
-        }
-        if let Err(error) = self.create(LogFile::Damaged, &[]).and_then(|_| self.sync_directory()) {
-            tracing::warn!("cannot mark a log as damaged, so the next start may cut it: {error}");
-        }
     }
 
     pub(super) fn sync_directory(&self) -> io::Result<()> {
@@ -200,16 +336,12 @@ impl LogFiles {
     }
 
     pub(super) fn error(&self, file: LogFile, error: io::Error) -> io::Error {
-        let error = classify(&self.path(file), error);
-        if error.kind() != io::ErrorKind::InvalidData {
-            return error;
-        }
-        let text = format!(
-            "{error}; if no other replica can lead, create the empty file {} and restart the node, \
-             which then keeps the entries before the damage",
-            self.path(LogFile::Salvage).display()
-        );
-        io::Error::new(io::ErrorKind::InvalidData, text)
+        classify(&self.path(file), error)
+    }
+
+    /// An error that is never temporary, such as that of a sync.
+    fn failure(&self, file: LogFile, error: io::Error) -> io::Error {
+        self.error(file, io::Error::other(error))
     }
 
     pub(super) fn damage(&self, file: LogFile, problem: impl Into<String>) -> io::Error {
@@ -218,22 +350,29 @@ impl LogFiles {
 }
 
 pub(super) fn sync_directory(vfs: &dyn Vfs, directory: &Path) -> io::Result<()> {
-    vfs.sync_dir(directory).map_err(|error| match error.raw_os_error() {
-        Some(code) if TOO_MANY_OPEN_FILES.contains(&code) => classify(directory, error),
-        _ => io::Error::other(format!("cannot sync {}: {error}", directory.display())),
+    vfs.sync_dir(directory).map_err(|error| match lacks_descriptor(&error) {
+        true => classify(directory, error),
+        false => io::Error::other(format!("cannot sync {}: {error}", directory.display())),
     })
 }
 
-/// Gives an error the kind that says
-/// [what goes offline](quorate_broker::replicas::ReplicaLog#errors).
-fn classify(path: &Path, error: io::Error) -> io::Error {
-    let lacks_descriptor =
-        error.raw_os_error().is_some_and(|code| TOO_MANY_OPEN_FILES.contains(&code));
-    let kind = match error.kind() {
-        _ if lacks_descriptor => io::ErrorKind::ResourceBusy,
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => io::ErrorKind::ResourceBusy,
-        io::ErrorKind::NotFound => io::ErrorKind::InvalidData,
-        kind => kind,
-    };
-    io::Error::new(kind, format!("{}: {error}", path.display()))
+/// The bytes between two positions, with zeros for the blocks that cannot be read.
+fn read_readable(file: &dyn VfsFile, mut position: u64, end: u64) -> io::Result<Vec<u8>> {
+    if end.saturating_sub(position) > MAX_COPY_BYTES {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "it is longer than any segment"));
+    }
+
+    let mut bytes = vec![0; end.saturating_sub(position) as usize];
+    if read_full(file, position, &mut bytes).is_err() {
+        let mut rest = &mut bytes[..];
+        while !rest.is_empty() {
+            let length = (BLOCK_BYTES - position % BLOCK_BYTES).min(rest.len() as u64);
+            let block = rest.split_off_mut(..length as usize).unwrap_or_default();
+            if read_full(file, position, block).is_err() {
+                block.fill(0);
+            }
+            position += length;
+        }
+    }
+    Ok(bytes)
 }

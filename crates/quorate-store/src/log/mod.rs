@@ -8,33 +8,42 @@
 //! 4. Removed bytes are synced away before the next append, or a power failure could bring them
 //!    back between the new entries.
 //! 5. A summary describes synced bytes, and is durably removed before any of them are cut.
+//! 6. The [watermark](crate::watermarks) is durably lowered before any entry below it is cut.
 //!
-//! A file is open only during a read, or while it has unsynced bytes. [`recovery`] opens a log.
+//! A file is open only during a read, or while it has unsynced bytes. [`recovery`] opens a log,
+//! and [`mending`] repairs it.
 
 mod files;
+mod kept;
+mod mending;
 mod records;
 mod recovery;
+mod scan;
 mod sync;
 
-use std::cell::Cell;
-use std::collections::VecDeque;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quorate_broker::replicas::{LogEntry, LogPosition, ReplicaLog};
+use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_storage::vfs::OpenMode;
 use quorate_types::{LeaderEpoch, Offset};
 
 pub use self::files::is_log_file;
 pub(crate) use self::files::{LogFile, LogFiles};
-use self::records::{
-    ENTRY_OVERHEAD, INDEX_INTERVAL, RecordReader, SegmentHeader, SegmentIndex, put_entry,
-};
+pub(crate) use self::mending::Supply;
+use self::records::{ENTRY_OVERHEAD, INDEX_INTERVAL, RecordReader, SegmentHeader, SegmentIndex};
+use self::recovery::Rest;
+use self::scan::{Scan, Segment};
 use self::sync::UnsyncedFile;
 pub(crate) use self::sync::{FinishedSync, LogSync};
 use crate::history::LogHistory;
+use crate::io_errors::catch_damage;
 use crate::requests::MAX_ENTRY_BYTES;
+use crate::watermarks::{MAX_EPOCHS, WatermarkSlot};
 
 /// A segment has an eighth of the log's size, within these limits. So a lower retention can free
 /// most of any log, and the scan after a crash is short.
@@ -44,50 +53,37 @@ const MAX_SEGMENT_BYTES: u64 = 64 << 20;
 /// A shorter last segment is scanned faster than its summary is written.
 const MIN_SUMMARIZED_BYTES: u64 = 128 << 10;
 
-#[derive(Debug, Clone, Copy)]
-struct Segment {
-    number: u64,
-    start: LogPosition,
-    bytes: u64,
-}
-
-/// The last segment, to which the log appends.
+/// Measurements read these values without a lock on the log.
 #[derive(Debug, Default)]
-struct Tail {
-    /// The history of the whole log.
-    history: LogHistory,
-    index: SegmentIndex,
-    /// The length of the file, which is 0 if it has no header yet.
-    bytes: u64,
-}
-
-impl Tail {
-    fn add(&mut self, entry: &LogEntry) {
-        if self.index.last().is_none_or(|(_, indexed)| self.bytes >= indexed + INDEX_INTERVAL) {
-            self.index.push((entry.offset, self.bytes));
-        }
-        self.history.apply(entry);
-        self.bytes += (ENTRY_OVERHEAD + entry.data.len()) as u64;
-    }
+pub(crate) struct LogSizes {
+    /// The bytes of all segments.
+    pub segments: AtomicU64,
+    /// The bytes that were cut and are kept, or wait to be mended.
+    pub other: AtomicU64,
+    /// A measurement sets this if the directory needs the room of the kept files.
+    pub must_free_room: AtomicBool,
 }
 
 /// The log of one replica of a store. Each entry has one offset.
 #[derive(Debug)]
 pub struct SegmentLog {
     files: LogFiles,
+    watermark: WatermarkSlot,
     /// The segments before the last one, oldest first.
     finished: VecDeque<Segment>,
-    last_number: u64,
-    last_start: LogPosition,
-    tail: Tail,
-    /// The bytes of all segments. Measurements read the value without a lock on the log.
-    bytes: Arc<AtomicU64>,
+    /// The last segment, to which the log appends.
+    tail: Scan,
+    rest: Option<Rest>,
+    /// The segments in which a read has met damage, each with the scan that has found its hole.
+    damaged: RefCell<BTreeMap<u64, Option<Scan>>>,
+    sizes: Arc<LogSizes>,
     /// The topic's limit on the size of a segment.
     max_segment_bytes: u64,
 
     unsynced: Option<Arc<UnsyncedFile>>,
     synced_end: Offset,
     has_unsynced_names: bool,
+    closed_end: Option<Offset>,
 
     /// The offsets and positions at which the last reads have ended. A follower continues there.
     read_ends: Cell<[Option<(Offset, u64)>; 4]>,
@@ -100,8 +96,8 @@ impl SegmentLog {
         &self.tail.history
     }
 
-    pub(crate) fn shared_bytes(&self) -> Arc<AtomicU64> {
-        self.bytes.clone()
+    pub(crate) fn sizes(&self) -> Arc<LogSizes> {
+        self.sizes.clone()
     }
 
     pub(crate) fn set_max_segment_bytes(&mut self, bytes: u64) {
@@ -112,8 +108,60 @@ impl SegmentLog {
         self.next_history = Some(history);
     }
 
-    pub(crate) fn mark_as_damaged(&mut self) {
-        self.files.mark_as_damaged();
+    /// How far an election may rely on this log.
+    pub(crate) fn trust(&self) -> LogTrust {
+        match &self.rest {
+            Some(rest) if rest.is_mendable => LogTrust::Mending,
+            Some(_) => LogTrust::Suspect,
+            None => self.watermark.get().trust,
+        }
+    }
+
+    pub(crate) fn set_trust(&mut self, trust: LogTrust) {
+        self.watermark.update(|watermark| watermark.trust = trust);
+    }
+
+    pub(crate) fn eligible_in(&self) -> Option<LeaderEpoch> {
+        self.watermark.get().eligible_in
+    }
+
+    pub(crate) fn set_eligible_in(&mut self, epoch: LeaderEpoch) {
+        self.watermark.update(|watermark| watermark.eligible_in = Some(epoch));
+    }
+
+    fn is_suspect(&self) -> bool {
+        self.watermark.get().trust.is_suspect()
+    }
+
+    /// The end of the readable entries that the watermark shows to be committed.
+    pub(crate) fn stored_high_watermark(&self) -> Offset {
+        let committed = &self.watermark.get().committed;
+        match committed.agrees_with(&self.tail.history.epochs) {
+            Some(true) => committed.end().offset.min(self.end()),
+            Some(false) | None => Offset::ZERO,
+        }
+    }
+
+    /// Raises the watermark, which the next flush stores.
+    pub(crate) fn store_high_watermark(&mut self, high_watermark: Offset) {
+        let end = high_watermark.min(self.synced_end);
+        let first_segment = self.first_number();
+        let stored = self.watermark.get();
+        let has_grown = end > stored.committed.end().offset;
+        if self.rest.is_none() && (has_grown || first_segment != stored.first_segment) {
+            self.watermark.update(|watermark| {
+                watermark.first_segment = first_segment;
+                if has_grown {
+                    watermark.committed = self.tail.history.epochs.up_to(end, MAX_EPOCHS);
+                }
+            });
+        }
+    }
+
+    /// Rule 6.
+    fn lower_watermark(&mut self, end: Offset) -> io::Result<()> {
+        let committed = self.tail.history.epochs.up_to(end, MAX_EPOCHS);
+        self.watermark.update_durably(|watermark| watermark.committed = committed)
     }
 
     /// The files, which the log must not use any more.
@@ -127,9 +175,13 @@ impl SegmentLog {
         if first.start.offset == Offset::ZERO {
             return Ok(LogHistory::default());
         }
-        self.files.read(first.number, |reader| {
+        self.read_history_before(first).map_err(|error| self.note_damage(first.number, error))
+    }
+
+    fn read_history_before(&self, segment: Segment) -> io::Result<LogHistory> {
+        self.files.read(segment.number, |reader| {
             reader.read_header()?;
-            reader.read_history(first.start)
+            reader.read_history(segment.start)
         })
     }
 
@@ -153,8 +205,8 @@ impl SegmentLog {
     ) -> Option<Offset> {
         let mut kept = self.total_bytes();
         let mut start = None;
-        for (index, segment) in self.finished.iter().copied().chain([self.last()]).enumerate() {
-            let end = self.end_of_segment(index);
+        for segment in self.finished.iter().copied().chain([self.tail.segment()]) {
+            let end = self.end_of_segment(segment.number);
             kept -= segment.bytes;
             if kept < retention_bytes || end > limit || end == segment.start.offset {
                 break;
@@ -166,7 +218,7 @@ impl SegmentLog {
 
     /// The job that makes the current entries durable, unless they are.
     pub(crate) fn begin_sync(&mut self) -> io::Result<Option<LogSync>> {
-        if self.synced_end == self.end() {
+        if self.synced_end == self.end() || self.rest.is_some() {
             return Ok(None);
         }
         let directory = (self.files.vfs.clone(), self.files.directory.clone());
@@ -201,56 +253,51 @@ impl SegmentLog {
     /// Saves the next start the scan of the last segment. The summary is not synced, because a
     /// start without it is only slower.
     pub(crate) fn write_summary(&mut self) -> io::Result<()> {
-        if self.tail.bytes < MIN_SUMMARIZED_BYTES {
+        if self.tail.bytes < MIN_SUMMARIZED_BYTES || self.rest.is_some() {
             return Ok(());
         }
         self.sync()?;
-        let seed = self.files.checksum_seed(self.last_number + 1);
-        let summary = self.next_header().encode(&self.tail.history, seed);
+        let seed = self.files.checksum_seed(self.tail.number + 1);
+        let summary = self.tail.next_header().encode(&self.tail.history, seed);
         let _ = self.files.create(LogFile::Summary, &summary);
         Ok(())
     }
 
     fn total_bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed)
+        self.sizes.segments.load(Ordering::Relaxed)
     }
 
     fn on_segments_changed(&mut self) {
         let finished: u64 = self.finished.iter().map(|segment| segment.bytes).sum();
-        self.bytes.store(finished + self.tail.bytes, Ordering::Relaxed);
+        self.sizes.segments.store(finished + self.tail.bytes, Ordering::Relaxed);
         self.read_ends.take();
-    }
 
-    fn last(&self) -> Segment {
-        Segment { number: self.last_number, start: self.last_start, bytes: self.tail.bytes }
+        let range = self.first_number()..=self.tail.number;
+        self.damaged.get_mut().retain(|number, scan| {
+            scan.take_if(|scan| !range.contains(&scan.number));
+            range.contains(number)
+        });
     }
 
     fn first_number(&self) -> u64 {
-        self.last_number - self.finished.len() as u64
+        self.tail.number - self.finished.len() as u64
     }
 
-    fn end_of_segment(&self, index: usize) -> Offset {
+    fn end_of_segment(&self, number: u64) -> Offset {
+        let index = (number - self.first_number()) as usize;
         match self.finished.get(index + 1) {
             Some(next) => next.start.offset,
-            None if index < self.finished.len() => self.last_start.offset,
+            None if index < self.finished.len() => self.tail.start.offset,
             None => self.end(),
         }
     }
 
     fn segment_of(&self, offset: Offset) -> Segment {
-        if offset >= self.last_start.offset {
-            return self.last();
+        if offset >= self.tail.start.offset {
+            return self.tail.segment();
         }
         let count = self.finished.partition_point(|segment| segment.start.offset <= offset);
-        self.finished.get(count.saturating_sub(1)).copied().unwrap_or(self.last())
-    }
-
-    fn next_header(&self) -> SegmentHeader {
-        SegmentHeader {
-            start: self.tail.history.end(),
-            previous_bytes: self.tail.bytes,
-            previous_index: self.tail.index.clone(),
-        }
+        self.finished.get(count.saturating_sub(1)).copied().unwrap_or(self.tail.segment())
     }
 
     fn open_tail(&mut self) -> io::Result<Arc<UnsyncedFile>> {
@@ -258,7 +305,8 @@ impl SegmentLog {
             return Ok(file.clone());
         }
 
-        let name = LogFile::Segment(self.last_number);
+        assert!(self.rest.is_none(), "a log changes while it is only a prefix");
+        let name = LogFile::Segment(self.tail.number);
         let file = self.files.open(name, OpenMode::Write)?;
         self.has_unsynced_names |= self.files.existing.insert(name);
         let bytes = file.len().map_err(|error| self.files.error(name, error))?;
@@ -276,7 +324,7 @@ impl SegmentLog {
     fn cut_tail(&mut self, bytes: u64) -> io::Result<()> {
         assert!(bytes <= self.tail.bytes, "a cut would extend a segment");
         let tail = self.open_tail()?;
-        let name = LogFile::Segment(self.last_number);
+        let name = LogFile::Segment(self.tail.number);
         tail.file.truncate(bytes).map_err(|error| self.files.error(name, error))?;
         tail.sync(bytes)
     }
@@ -284,7 +332,8 @@ impl SegmentLog {
     /// Renames the range. The caller syncs the directory.
     fn set_range(&mut self, first: u64, last: u64) -> io::Result<()> {
         assert!((self.first_number()..=last).contains(&first), "a range has a deleted segment");
-        let current = LogFile::Range(self.first_number(), self.last_number);
+        let current = LogFile::Range(self.first_number(), self.tail.number);
+        assert!(self.rest.is_none(), "a log changes while it is only a prefix");
         self.has_unsynced_names = true;
         self.files.rename(current, LogFile::Range(first, last))
     }
@@ -292,7 +341,7 @@ impl SegmentLog {
     /// Rules 1 and 2. Creates the next segment, and makes `first` the first one.
     fn begin_segment(&mut self, history: LogHistory, first: u64) -> io::Result<()> {
         self.sync()?;
-        let range = LogFile::Range(self.first_number(), self.last_number);
+        let range = LogFile::Range(self.first_number(), self.tail.number);
         if !self.files.existing.contains(&range) {
             // Without a range, a segment after the first one would show that the range was lost.
             self.open_tail()?;
@@ -303,8 +352,8 @@ impl SegmentLog {
         }
 
         assert_eq!(self.synced_end, self.end(), "a segment begins after an unsynced one");
-        let header = SegmentHeader { start: history.end(), ..self.next_header() };
-        let number = self.last_number + 1;
+        let header = SegmentHeader { start: history.end(), ..self.tail.next_header() };
+        let number = self.tail.number + 1;
         let bytes = header.encode(&history, self.files.checksum_seed(number));
         let name = LogFile::Segment(number);
         let length = bytes.len() as u64;
@@ -313,28 +362,31 @@ impl SegmentLog {
         self.files.sync_directory()?;
         self.set_range(first, number)?;
 
-        self.finished.push_back(self.last());
+        self.finished.push_back(self.tail.segment());
         self.finished.retain(|segment| segment.number >= first);
-        self.last_number = number;
-        self.last_start = header.start;
         self.synced_end = header.start.offset;
-        self.tail = Tail { history, index: Vec::new(), bytes: length };
+        self.tail = Scan { number, start: header.start, history, index: Vec::new(), bytes: length };
         self.on_segments_changed();
         Ok(())
     }
 
-    /// Rule 2. Makes the range durable, and deletes the segments outside it.
     fn delete_excluded_segments(&mut self) -> io::Result<()> {
-        let range = self.first_number()..=self.last_number;
-        let is_excluded =
-            |file: &LogFile| matches!(file, LogFile::Segment(number) if !range.contains(number));
-        let excluded = Vec::from_iter(self.files.existing.iter().copied().filter(is_excluded));
+        self.remove_excluded_segments(false)
+    }
+
+    /// Rule 2. Makes the range durable, and deletes or keeps the segments outside it.
+    fn remove_excluded_segments(&mut self, keeps_bytes: bool) -> io::Result<()> {
+        let mut excluded = self.files.segment_numbers();
+        excluded.retain(|number| !(self.first_number()..=self.tail.number).contains(number));
         if excluded.is_empty() {
             return Ok(());
         }
 
         self.files.sync_directory()?;
-        excluded.into_iter().try_for_each(|file| self.files.remove(file))
+        excluded.into_iter().try_for_each(|number| match keeps_bytes {
+            true => self.files.keep_segment(number),
+            false => self.files.remove(LogFile::Segment(number)),
+        })
     }
 
     /// An entry of `segment` at or before `offset`, and its position.
@@ -347,48 +399,34 @@ impl SegmentLog {
             let count = index.partition_point(|(indexed, _)| *indexed <= offset);
             index[..count].last().copied()
         };
-        let found = if segment.number == self.last_number {
+        let found = if segment.number == self.tail.number {
             search(&self.tail.index)
         } else {
             let next = segment.number + 1;
-            search(&self.files.read(next, |reader| reader.read_header())?.previous_index)
+            match catch_damage(self.files.read(next, |reader| reader.read_header()))? {
+                Ok(header) => search(&header.previous_index),
+                // Other replicas may need these entries before this log can mend that header.
+                Err(damage) => {
+                    self.note_damage(segment.number, damage);
+                    Some((segment.start.offset, Scan::new(&self.files, segment.number)?.bytes))
+                }
+            }
         };
         let name = LogFile::Segment(segment.number);
         found.ok_or_else(|| self.files.damage(name, format!("its index lacks offset {offset}")))
     }
 
-    fn remember_read_end(&self, offset: Offset, position: u64) {
-        let mut ends = self.read_ends.get();
-        if !ends.contains(&Some((offset, position))) {
-            ends.rotate_right(1);
-            ends[0] = Some((offset, position));
-            self.read_ends.set(ends);
-        }
-    }
-}
-
-impl ReplicaLog for SegmentLog {
-    fn start(&self) -> LogPosition {
-        self.finished.front().map_or(self.last_start, |first| first.start)
-    }
-
-    fn end(&self) -> Offset {
-        self.tail.history.end().offset
-    }
-
-    fn synced_end(&self) -> Option<Offset> {
-        Some(self.synced_end)
-    }
-
-    fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
-        self.tail.history.epoch_at(offset)
-    }
-
-    fn read(&self, from: Offset, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
-        let segment = self.segment_of(from);
+    /// Adds the entries to `entries`, also those before an error.
+    fn read_segment(
+        &self,
+        segment: Segment,
+        from: Offset,
+        max_bytes: usize,
+        entries: &mut Vec<LogEntry>,
+    ) -> io::Result<()> {
         let (mut offset, position) = self.locate(segment, from)?;
         let name = LogFile::Segment(segment.number);
-        let file = match self.unsynced.as_ref().filter(|_| segment.number == self.last_number) {
+        let file = match self.unsynced.as_ref().filter(|_| segment.number == self.tail.number) {
             Some(tail) => tail.file.clone(),
             None => self.files.open(name, OpenMode::Read)?,
         };
@@ -399,7 +437,6 @@ impl ReplicaLog for SegmentLog {
         let skipped_bytes = if offset < from { INDEX_INTERVAL as usize } else { 0 };
         reader.chunk_bytes = max_bytes.saturating_add(skipped_bytes).max(reader.chunk_bytes);
 
-        let mut entries = Vec::new();
         let mut bytes = 0;
         while entries.is_empty() || (bytes < max_bytes && !reader.is_at_end()) {
             let end = LogPosition { offset, ..segment.start };
@@ -415,10 +452,48 @@ impl ReplicaLog for SegmentLog {
         }
 
         // The next entry after a finished segment has a position in another file.
-        if segment.number == self.last_number || !reader.is_at_end() {
+        if segment.number == self.tail.number || !reader.is_at_end() {
             self.remember_read_end(offset, reader.position);
         }
-        Ok(entries)
+        Ok(())
+    }
+
+    fn remember_read_end(&self, offset: Offset, position: u64) {
+        let mut ends = self.read_ends.get();
+        if !ends.contains(&Some((offset, position))) {
+            ends.rotate_right(1);
+            ends[0] = Some((offset, position));
+            self.read_ends.set(ends);
+        }
+    }
+}
+
+impl ReplicaLog for SegmentLog {
+    fn start(&self) -> LogPosition {
+        self.finished.front().map_or(self.tail.start, |first| first.start)
+    }
+
+    fn end(&self) -> Offset {
+        self.tail.history.end().offset
+    }
+
+    fn synced_end(&self) -> Option<Offset> {
+        Some(self.synced_end)
+    }
+
+    fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        self.tail.history.epochs.epoch_at(offset)
+    }
+
+    /// Damage ends the result early, or is a temporary error, because the log is then mended.
+    fn read(&self, from: Offset, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
+        let segment = self.segment_of(from);
+        let mut entries = Vec::new();
+        let result = self.read_segment(segment, from, max_bytes, &mut entries);
+        match result.map_err(|error| self.note_damage(segment.number, error)) {
+            Err(error) if entries.is_empty() => Err(error),
+            _ => Ok(entries),
+        }
     }
 
     fn append(&mut self, entries: &[LogEntry]) -> io::Result<()> {
@@ -433,40 +508,40 @@ impl ReplicaLog for SegmentLog {
             self.begin_segment(self.tail.history.clone(), self.first_number())?;
         }
 
-        let seed = self.files.checksum_seed(self.last_number);
-        let mut bytes = match self.tail.bytes {
-            0 => SegmentHeader::default().encode(&self.tail.history, seed),
-            _ => Vec::new(),
-        };
-        let header_bytes = bytes.len() as u64;
-        bytes.reserve(entries.iter().map(|entry| ENTRY_OVERHEAD + entry.data.len()).sum());
-        entries.iter().for_each(|entry| put_entry(&mut bytes, entry, seed));
-
+        let (bytes, header_bytes) = self.tail.encode(&self.files, entries);
         if let Err(error) = self.open_tail()?.file.write_at(self.tail.bytes, &bytes) {
             // A refused append leaves nothing, because the next entries get the same offsets.
             self.cut_tail(self.tail.bytes).map_err(io::Error::other)?;
             self.unsynced.take_if(|_| self.synced_end == self.tail.history.end().offset);
-            return Err(self.files.error(LogFile::Segment(self.last_number), error));
+            return Err(self.files.error(LogFile::Segment(self.tail.number), error));
         }
 
         self.tail.bytes += header_bytes;
         entries.iter().for_each(|entry| self.tail.add(entry));
-        self.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        self.sizes.segments.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         Ok(())
     }
 
     fn truncate(&mut self, end: Offset) -> io::Result<()> {
         // The scan also restores the writers' earlier ids.
         let segment = self.segment_of(end);
-        let (tail, damage) = recovery::scan(&self.files, segment.number, None, end)?;
-        if let Some(damage) = damage {
-            return Err(damage);
-        }
-        if tail.history.end().offset < end.min(self.end()) {
-            let problem = format!("it ends before offset {end}");
-            return Err(self.files.damage(LogFile::Segment(segment.number), problem));
-        }
+        let scan = Scan::new(&self.files, segment.number).and_then(|mut scan| {
+            let bad = scan.read_until(&mut self.files, Some(end))?;
+            bad.map_or(Ok(scan), |bad| Err(bad.error))
+        });
+        let tail = scan.map_err(|error| self.note_damage(segment.number, error))?;
         self.sync()?;
+
+        // After a crash, the watermark may not show all that is committed.
+        let cuts_commits = end < self.watermark.get().committed.end().offset;
+        let keeps_bytes = cuts_commits || self.trust() != LogTrust::Intact;
+        if cuts_commits {
+            self.lower_watermark(end)?;
+        }
+        if keeps_bytes {
+            self.note_kept_files(LogPosition::default());
+            self.files.keep_bytes(segment.number, tail.bytes);
+        }
 
         // Rule 5.
         if self.files.existing.contains(&LogFile::Summary) {
@@ -477,14 +552,13 @@ impl ReplicaLog for SegmentLog {
 
         // The log changes from here on, so no error is temporary.
         let mut change = || {
-            if segment.number < self.last_number {
+            if segment.number < self.tail.number {
                 self.set_range(self.first_number(), segment.number)?;
                 self.finished.retain(|finished| finished.number < segment.number);
-                self.last_number = segment.number;
-                self.last_start = segment.start;
+                self.tail.number = segment.number;
                 self.tail.bytes = segment.bytes;
                 self.unsynced = None;
-                self.delete_excluded_segments()?;
+                self.remove_excluded_segments(keeps_bytes)?;
             }
             self.cut_tail(tail.bytes)
         };
@@ -493,8 +567,9 @@ impl ReplicaLog for SegmentLog {
         self.tail = tail;
         self.unsynced = None;
         self.synced_end = self.end();
+        self.damaged.get_mut().values_mut().for_each(|scan| *scan = None);
         self.on_segments_changed();
-        Ok(())
+        self.measure_other_files().map_err(io::Error::other)
     }
 
     fn sync(&mut self) -> io::Result<()> {
@@ -505,15 +580,15 @@ impl ReplicaLog for SegmentLog {
     }
 
     fn trim(&mut self, start: LogPosition) -> io::Result<()> {
-        if start.offset == self.end() && start.offset > self.last_start.offset {
+        if start.offset == self.end() && start.offset > self.tail.start.offset {
             // On a full disk, the earlier segments must go first to make room for a new one.
-            self.trim(self.last_start)?;
-            self.begin_segment(self.tail.history.clone(), self.last_number + 1)?;
+            self.trim(self.tail.start)?;
+            self.begin_segment(self.tail.history.clone(), self.tail.number + 1)?;
         }
 
         let first = self.segment_of(start.offset).number;
         if first > self.first_number() {
-            self.set_range(first, self.last_number)?;
+            self.set_range(first, self.tail.number)?;
             self.finished.retain(|segment| segment.number >= first);
             self.on_segments_changed();
         }
@@ -523,7 +598,15 @@ impl ReplicaLog for SegmentLog {
     fn reset(&mut self, start: LogPosition) -> io::Result<()> {
         let history = self.next_history.take().filter(|history| history.end() == start);
         let history = history.unwrap_or_else(|| LogHistory::before(start));
-        self.begin_segment(history, self.last_number + 1)?;
-        self.delete_excluded_segments().map_err(io::Error::other)
+
+        // Usually the leader has only trimmed the entries that this log drops.
+        let cuts_commits = !history.epochs.contains(self.watermark.get().committed.end());
+        if cuts_commits {
+            self.lower_watermark(Offset::ZERO)?;
+            self.note_kept_files(LogPosition::default());
+        }
+        self.begin_segment(history, self.tail.number + 1)?;
+        let removed = self.remove_excluded_segments(cuts_commits);
+        removed.and_then(|()| self.measure_other_files()).map_err(io::Error::other)
     }
 }

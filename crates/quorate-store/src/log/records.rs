@@ -87,7 +87,8 @@ fn put_record(bytes: &mut Vec<u8>, seed: u32, put_body: impl FnOnce(&mut Vec<u8>
     prefix.put_u32(crc32c::crc32c_append(seed, body));
 }
 
-/// Reads the records of a segment in order. A bad record is an error of the kind `InvalidData`.
+/// Reads the records of a segment in order. A bad or unreadable record is an error of the kind
+/// `InvalidData`.
 pub(super) struct RecordReader {
     file: Arc<dyn VfsFile>,
     /// The position of the next record. After an error, it is that of the bad record.
@@ -95,13 +96,23 @@ pub(super) struct RecordReader {
     pub end: u64,
     /// How much to read at once.
     pub chunk_bytes: usize,
+    /// Whether the disk has failed to read the bad record.
+    pub has_read_error: bool,
     seed: u32,
     buffer: Bytes,
 }
 
 impl RecordReader {
     pub(super) fn new(file: Arc<dyn VfsFile>, end: u64, seed: u32) -> RecordReader {
-        RecordReader { file, position: 0, end, chunk_bytes: 4096, seed, buffer: Bytes::new() }
+        RecordReader {
+            file,
+            position: 0,
+            end,
+            chunk_bytes: 4096,
+            has_read_error: false,
+            seed,
+            buffer: Bytes::new(),
+        }
     }
 
     pub(super) fn seek(&mut self, position: u64) {
@@ -189,7 +200,18 @@ impl RecordReader {
         let left = self.end.saturating_sub(self.position);
         let length = left.min(needed.max(self.chunk_bytes) as u64) as usize;
         let mut buffer = BytesMut::zeroed(length);
-        let read = read_full(&*self.file, self.position, &mut buffer)?;
+        let read = match read_full(&*self.file, self.position, &mut buffer) {
+            Ok(read) => read,
+            // The unreadable byte may belong to a later record.
+            Err(_) if length > needed => {
+                self.chunk_bytes = 0;
+                return self.fill(needed);
+            }
+            Err(error) => {
+                self.has_read_error = true;
+                return Err(self.damage(&format!("cannot be read: {error}")));
+            }
+        };
         if read < needed {
             return Err(self.damage("is incomplete"));
         }
@@ -198,7 +220,7 @@ impl RecordReader {
         Ok(())
     }
 
-    fn damage(&self, problem: &str) -> io::Error {
+    pub(super) fn damage(&self, problem: &str) -> io::Error {
         let text = format!("the record at byte {} {problem}", self.position);
         io::Error::new(io::ErrorKind::InvalidData, text)
     }

@@ -1,286 +1,325 @@
 //! Opens a log, and tells the traces of a crash from damage.
 //!
-//! - After a crash, the last segment is cut at its first bad record, and the cut bytes are
-//!   quarantined. Valid records after a hole prove nothing, because a power failure reorders
+//! - After a crash, a bad record in the last segment and beyond the watermark is a torn write, and
+//!   the log is cut there. Valid records after it prove nothing, because a power failure reorders
 //!   unsynced pages.
-//! - Anything else is damage: a bad record after a clean stop, a missing or shortened segment, or a
-//!   missing range. Damage inside an earlier segment is found when it is read. A file marks a
-//!   damaged log, because its node's next start counts as one after a crash.
-//! - If an operator has created the file `salvage`, every segment is read, and the log is cut at
-//!   its first damage.
+//! - Any other bad record, missing file or missing entry is damage. The log then opens as its
+//!   readable prefix, and nothing is cut: its [`Rest`] waits to be [mended](super::mending).
+//! - Earlier segments are read only if their headers or lengths are wrong. Other damage in them is
+//!   found later.
+//! - If an operator has created the file `salvage`, the log begins at its first readable segment,
+//!   is read whole, and is cut at its first damage.
 
 use std::collections::VecDeque;
 use std::io;
 
 use quorate_broker::replicas::{LogPosition, ReplicaLog};
-use quorate_storage::vfs::{OpenMode, read_full};
+use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_types::Offset;
 
-use super::{LogFile, LogFiles, Segment, SegmentLog, Tail};
+use super::scan::{BadRecord, Scan};
+use super::{LogFile, LogFiles, Segment, SegmentLog};
+use crate::epochs::Epochs;
+use crate::io_errors::catch_damage;
+use crate::watermarks::WatermarkSlot;
 
-const SCAN_CHUNK_BYTES: usize = 1 << 20;
-const WHOLE_SEGMENT: Offset = Offset(i64::MAX);
+/// The part of a log after its readable prefix. While there is one, the log must not change.
+#[derive(Debug)]
+pub(super) struct Rest {
+    pub cause: String,
+    /// The last segment of the range.
+    pub last: u64,
+    /// Whether another replica's copy of the next entry would help.
+    pub is_mendable: bool,
+}
 
 impl SegmentLog {
-    /// Damage is an error of the kind `InvalidData`, and only adds its mark to the files.
-    pub(crate) fn open(files: &mut LogFiles, was_closed_cleanly: bool) -> io::Result<SegmentLog> {
-        SegmentLog::recover(files, was_closed_cleanly).inspect_err(|error| {
-            if error.kind() == io::ErrorKind::InvalidData {
-                files.mark_as_damaged();
-            }
-        })
-    }
-
-    fn recover(files: &mut LogFiles, mut was_closed_cleanly: bool) -> io::Result<SegmentLog> {
-        let is_salvaged = files.existing.contains(&LogFile::Salvage);
-        if is_salvaged {
-            salvage(files)?;
-            was_closed_cleanly = false;
-        }
-
-        if files.existing.contains(&LogFile::Damaged) {
-            let problem =
-                "the log was found damaged; delete this file only if you have repaired it";
-            return Err(files.damage(LogFile::Damaged, problem));
-        }
-
-        let range = find_range(files)?;
-        let (first, last) = range.unwrap_or_default();
-        let mut finished = VecDeque::new();
-        let mut last_start = LogPosition::default();
-        if range.is_some() {
-            last_start = read_segments(files, first, last, &mut finished)?;
-        }
-
-        let mut tail = Tail::default();
-        if files.existing.contains(&LogFile::Segment(last)) {
-            tail = recover_tail(files, last, was_closed_cleanly)?;
-        }
-
+    /// `files` stays up to date, also after an error. `closed_end` is where the log has ended at a
+    /// clean stop, and `None` after a crash.
+    pub(crate) fn open(
+        files: &mut LogFiles,
+        watermark: WatermarkSlot,
+        closed_end: Option<Offset>,
+    ) -> io::Result<SegmentLog> {
         let mut log = SegmentLog {
             files: files.clone(),
-            finished,
-            last_number: last,
-            last_start,
-            bytes: Default::default(),
+            watermark,
+            finished: VecDeque::new(),
+            tail: Scan::default(),
+            rest: None,
+            damaged: Default::default(),
+            sizes: Default::default(),
             max_segment_bytes: u64::MAX,
             unsynced: None,
+            synced_end: Offset::ZERO,
             // A killed process can leave entries and names that only the page cache has.
-            synced_end: if was_closed_cleanly { tail.history.end() } else { last_start }.offset,
-            has_unsynced_names: !was_closed_cleanly,
-            tail,
+            has_unsynced_names: closed_end.is_none(),
+            closed_end,
             read_ends: Default::default(),
             next_history: None,
         };
-        log.on_segments_changed();
-        log.delete_excluded_segments()?;
 
-        if is_salvaged {
-            log.sync()?;
-            log.files.remove(LogFile::Salvage)?;
-            log.files.sync_directory()?;
+        let result = if files.existing.contains(&LogFile::Salvage) {
+            log.salvage()
+        } else {
+            log.restore_range().and_then(|()| log.load(None))
+        };
+        files.existing.clone_from(&log.files.existing);
+        result.map(|()| log)
+    }
+
+    /// Reads the log as far as possible. `known` is an earlier scan of the same files.
+    pub(super) fn load(&mut self, known: Option<Scan>) -> io::Result<()> {
+        let (first, last) = self.files.range().unwrap_or_default();
+        let summary = read_summary(&self.files, last);
+        let summarized_end = summary.as_ref().map_or(Offset::ZERO, |summary| summary.end().offset);
+        let size = self.files.size(LogFile::Segment(last))?;
+        let known = known.or(summary.filter(|summary| summary.bytes <= size));
+        let mut bad = self.read_segments(first, last, known, false)?;
+
+        let committed = &self.watermark.get().committed;
+        let committed_end = committed.end().offset;
+        let is_contradicted = committed.agrees_with(&self.tail.history.epochs) == Some(false)
+            && committed_end > self.start().offset;
+        let expected_end =
+            committed_end.max(summarized_end).max(self.closed_end.unwrap_or_default());
+        if is_contradicted || self.end() < expected_end {
+            let error = bad.map_or_else(
+                || {
+                    let problem = format!("the log lacks entries before offset {expected_end}");
+                    self.files.damage(LogFile::Segment(self.tail.number), problem)
+                },
+                |bad| bad.error,
+            );
+            bad = Some(error.into());
         }
-        Ok(log)
+
+        // A replica that has known of damage must not take it for a torn write after a crash.
+        let is_marked = self.files.existing.contains(&LogFile::Damaged);
+        let is_after_crash = self.closed_end.is_none() && !is_marked && !self.is_suspect();
+        if is_after_crash
+            && self.tail.number == last
+            && bad.as_ref().is_some_and(|it| it.may_be_torn)
+        {
+            bad = None;
+            self.cut_last_segment(LogPosition::default())?;
+        }
+
+        let has_first_header = self.tail.number >= first;
+        let is_mendable = has_first_header && !is_contradicted && self.end() < committed_end;
+        self.rest = bad.map(|bad| Rest { cause: bad.error.to_string(), last, is_mendable });
+        if is_marked || (self.rest.is_some() && !is_mendable) {
+            self.watermark.update_durably(|watermark| watermark.trust = LogTrust::Suspect)?;
+            self.files.remove(LogFile::Damaged)?;
+        } else if self.rest.is_some() && self.watermark.get().trust == LogTrust::Intact {
+            // The watermark says nothing about the last entries, which the fault may have hit too.
+            self.watermark.update(|watermark| watermark.trust = LogTrust::Crashed);
+        }
+        self.finish_loading()
+    }
+
+    fn finish_loading(&mut self) -> io::Result<()> {
+        let committed_end = self.watermark.get().committed.end().offset.min(self.end());
+        self.synced_end = match self.closed_end {
+            Some(_) => self.end(),
+            None => committed_end.max(self.tail.start.offset),
+        };
+        self.on_segments_changed();
+        if self.rest.is_none() {
+            self.delete_excluded_segments()?;
+        } else if self.synced_end < self.end() {
+            self.files.sync(LogFile::Segment(self.tail.number))?;
+            self.synced_end = self.end();
+        }
+        self.measure_other_files()
+    }
+
+    /// Sets the segments and the tail to the readable prefix, and returns what has ended it.
+    fn read_segments(
+        &mut self,
+        first: u64,
+        last: u64,
+        mut known: Option<Scan>,
+        reads_all: bool,
+    ) -> io::Result<Option<BadRecord>> {
+        let mut finished = VecDeque::new();
+        let mut number = first;
+        let (scan, bad) = loop {
+            if !reads_all {
+                number = skip_whole_segments(&self.files, number, last, &mut finished)?;
+            }
+            let known = known.take_if(|known| known.number == number).map(Ok);
+            let scan = known.unwrap_or_else(|| Scan::at_or_before(&self.files, first, number));
+            let mut scan = match catch_damage(scan)? {
+                Ok(scan) => scan,
+                Err(error) => break (Scan::default(), Some(error.into())),
+            };
+            finished.retain(|segment: &Segment| segment.number < scan.number);
+
+            let end = self.stored_end_of_segment(scan.number, last)?;
+            let bad = scan.read_until(&mut self.files, end)?;
+            if bad.is_some() || scan.number == last {
+                break (scan, bad);
+            }
+
+            // Without the watermark, nothing would show what a lost segment has contained.
+            let is_covered = scan.end().offset < self.watermark.get().committed.end().offset;
+            let next = match is_covered || end.is_some() {
+                true => scan.next_segment(&mut self.files),
+                false => Scan::new(&self.files, scan.number + 1),
+            };
+            if let Err(error) = catch_damage(next)? {
+                break (scan, Some(error.into()));
+            }
+            finished.push_back(scan.segment());
+            number = scan.number + 1;
+        };
+
+        finished.retain(|segment| segment.number < scan.number);
+        self.finished = finished;
+        self.tail = scan;
+        Ok(bad)
+    }
+
+    /// Where the next header says that a segment ends, if there is such a header.
+    pub(super) fn stored_end_of_segment(
+        &self,
+        number: u64,
+        last: u64,
+    ) -> io::Result<Option<Offset>> {
+        if number == last {
+            return Ok(None);
+        }
+        let next = catch_damage(self.files.read(number + 1, |reader| reader.read_header()))?;
+        Ok(next.ok().map(|header| header.start.offset))
+    }
+
+    /// Replaces a range that is missing or ambiguous.
+    fn restore_range(&mut self) -> io::Result<()> {
+        let first = self.watermark.get().first_segment;
+        let last = self.files.segment_numbers().last().copied().unwrap_or_default().max(first);
+        if self.files.range().is_some() || (last == 0 && self.files.ranges().is_empty()) {
+            return Ok(());
+        }
+
+        let path = self.files.path(LogFile::Range(first, last));
+        tracing::warn!("{} is missing or has a rival, and is created again", path.display());
+        self.files.replace_ranges(first, last)
+    }
+
+    /// Gives up the rest, so that the log can grow from its readable prefix. The bytes are kept.
+    pub(crate) fn cut_rest(&mut self) -> io::Result<()> {
+        let Some(rest) = &self.rest else {
+            return Ok(());
+        };
+        let committed = self.watermark.get().committed.end();
+        tracing::warn!("{}; the log is cut at offset {}", rest.cause, self.end());
+
+        // The next start would otherwise find a log that agrees with its watermark.
+        let first = self.first_number();
+        self.watermark.update_durably(|watermark| {
+            watermark.trust = LogTrust::Suspect;
+            watermark.committed = Epochs::default();
+            watermark.first_segment = first;
+        })?;
+        self.files.remove(LogFile::Summary)?;
+
+        let kept_until = if self.end() < committed.offset { committed } else { Default::default() };
+        self.note_kept_files(kept_until);
+        for number in self.files.segment_numbers() {
+            if number > self.tail.number {
+                self.files.keep_segment(number)?;
+            }
+        }
+        if self.files.range().is_some() {
+            self.files.replace_ranges(first, self.tail.number)?;
+        }
+        self.cut_last_segment(kept_until)?;
+
+        self.rest = None;
+        self.finish_loading()
+    }
+
+    /// Durably shortens the last segment to its readable records, and keeps the other bytes.
+    fn cut_last_segment(&mut self, kept_until: LogPosition) -> io::Result<()> {
+        let name = LogFile::Segment(self.tail.number);
+        if self.files.existing.contains(&name) {
+            self.note_kept_files(kept_until);
+            self.files.keep_bytes(self.tail.number, self.tail.bytes);
+            self.files.truncate(name, self.tail.bytes)?;
+        }
+        Ok(())
+    }
+
+    /// A crash only repeats this function.
+    fn salvage(&mut self) -> io::Result<()> {
+        self.files.remove(LogFile::Summary)?;
+        self.files.remove(LogFile::Damaged)?;
+        let mut numbers = self.files.segment_numbers();
+        if let Some((first, last)) = self.files.range() {
+            numbers.retain(|number| (first..=last).contains(number));
+        }
+        while let Some(&first) = numbers.first()
+            && catch_damage(Scan::new(&self.files, first))?.is_err()
+        {
+            self.note_kept_files(LogPosition::default());
+            self.files.keep_segment(numbers.remove(0))?;
+        }
+
+        let [first, last] = [numbers.first(), numbers.last()].map(|it| it.copied().unwrap_or(0));
+        self.files.replace_ranges(first, last)?;
+        let bad = self.read_segments(first, last, None, true)?;
+        let cause = bad.map_or_else(
+            || format!("{} exists", self.files.path(LogFile::Salvage).display()),
+            |bad| bad.error.to_string(),
+        );
+        self.rest = Some(Rest { cause, last, is_mendable: false });
+        self.cut_rest()?;
+
+        // An operator has accepted the loss, but the bytes may be the last copy.
+        self.sync()?;
+        self.files.quarantine_kept()?;
+        self.files.remove(LogFile::Salvage)?;
+        self.files.sync_directory()?;
+        self.measure_other_files()
     }
 }
 
-fn ranges(files: &LogFiles) -> Vec<(u64, u64)> {
-    let ranges = files.existing.iter().filter_map(|file| match *file {
-        LogFile::Range(first, last) => Some((first, last)),
-        _ => None,
-    });
-    ranges.collect()
-}
-
-fn segment_numbers(files: &LogFiles) -> Vec<u64> {
-    let numbers = files.existing.iter().filter_map(|file| match *file {
-        LogFile::Segment(number) => Some(number),
-        _ => None,
-    });
-    numbers.collect()
-}
-
-fn find_range(files: &LogFiles) -> io::Result<Option<(u64, u64)>> {
-    match ranges(files)[..] {
-        [(first, last)] if first <= last => Ok(Some((first, last))),
-        [] => match segment_numbers(files).last() {
-            Some(&last) if last > 0 => {
-                Err(files.damage(LogFile::Segment(last), "the log's file *.range is missing"))
-            }
-            None if files.existing.contains(&LogFile::Summary) => {
-                Err(files.damage(LogFile::Summary, "the log's segments are missing"))
-            }
-            _ => Ok(None),
-        },
-        [(first, last), ..] => {
-            Err(files.damage(LogFile::Range(first, last), "it is not the log's only valid range"))
-        }
-    }
-}
-
-/// Reads the header of each segment. Returns the start of the last segment.
-fn read_segments(
+/// Skips the segments from `number` on whose length is what the next header says. Returns the
+/// number of the first other segment.
+fn skip_whole_segments(
     files: &LogFiles,
-    first: u64,
+    mut number: u64,
     last: u64,
     finished: &mut VecDeque<Segment>,
-) -> io::Result<LogPosition> {
-    let mut start = LogPosition::default();
-    for number in first..=last {
-        // Segment 0 has a fixed start, and may lack its header if it has no entries.
-        let (header, bytes) = files.read(number, |reader| match number {
-            0 => Ok((Default::default(), reader.end)),
-            _ => Ok((reader.read_header()?, reader.end)),
-        })?;
+) -> io::Result<u64> {
+    let read = |number| {
+        let header = files.read(number, |reader| Ok((reader.read_header()?, reader.end)));
+        catch_damage(header).map(Result::ok)
+    };
 
-        if let Some(previous) = finished.back()
-            && (previous.bytes != header.previous_bytes
-                || previous.start.offset >= header.start.offset)
-        {
-            let problem = format!("it does not end where segment {number} begins");
-            return Err(files.damage(LogFile::Segment(previous.number), problem));
+    let mut current = if number < last { read(number)? } else { None };
+    while let Some((header, bytes)) = current.filter(|_| number < last) {
+        current = read(number + 1)?.filter(|(next, _)| {
+            next.previous_bytes == bytes && next.start.offset > header.start.offset
+        });
+        if current.is_some() {
+            finished.push_back(Segment { number, start: header.start, bytes });
+            number += 1;
         }
-        start = header.start;
-        finished.push_back(Segment { number, start, bytes });
     }
-    finished.pop_back();
-    Ok(start)
+    Ok(number)
 }
 
-fn recover_tail(files: &LogFiles, number: u64, was_closed_cleanly: bool) -> io::Result<Tail> {
-    let (tail, damage) = scan(files, number, read_summary(files, number), WHOLE_SEGMENT)?;
-    match damage {
-        None => {}
-        Some(damage) if was_closed_cleanly => return Err(damage),
-        Some(_) => cut(files, number, tail.bytes)?,
-    }
-    Ok(tail)
-}
-
-/// The state of a segment at the last clean stop, if its summary is readable.
-fn read_summary(files: &LogFiles, number: u64) -> Option<Tail> {
+/// The state of a segment at the last clean stop, if its summary and its header are readable.
+fn read_summary(files: &LogFiles, number: u64) -> Option<Scan> {
     files.existing.get(&LogFile::Summary)?;
+    let start = files.read(number, |reader| reader.read_header()).ok()?.start;
     let summary = files.read_file(LogFile::Summary, number + 1, |reader| {
         let header = reader.read_header()?;
         let history = reader.read_history(header.start)?;
-        Ok(Tail { history, index: header.previous_index, bytes: header.previous_bytes })
+        let (index, bytes) = (header.previous_index, header.previous_bytes);
+        Ok(Scan { number, start, history, index, bytes })
     });
     summary.ok()
-}
-
-/// Reads a segment up to the offset `end`, after the part that is `known`. Also returns the error
-/// of a bad record that has ended the scan, if a crash could have caused it.
-pub(super) fn scan(
-    files: &LogFiles,
-    number: u64,
-    known: Option<Tail>,
-    end: Offset,
-) -> io::Result<(Tail, Option<io::Error>)> {
-    let is_damage = |error: &io::Error| error.kind() == io::ErrorKind::InvalidData;
-    let (tail, damage) = files.read(number, |reader| {
-        let mut tail = match known {
-            Some(known) if known.bytes > reader.end => {
-                let text = format!("it had {} bytes at the last clean stop", known.bytes);
-                return Err(io::Error::new(io::ErrorKind::InvalidData, text));
-            }
-            Some(known) => known,
-            None if reader.end == 0 && number == 0 => return Ok((Tail::default(), None)),
-            None => {
-                let header = reader.read_header();
-                match header.and_then(|header| reader.read_history(header.start)) {
-                    Ok(history) => Tail { history, index: Vec::new(), bytes: reader.position },
-                    // Only the first header is written together with entries.
-                    Err(error) if number == 0 && is_damage(&error) => {
-                        return Ok((Tail::default(), Some(error)));
-                    }
-                    Err(error) => return Err(error),
-                }
-            }
-        };
-
-        reader.seek(tail.bytes);
-        reader.chunk_bytes = SCAN_CHUNK_BYTES;
-        while !reader.is_at_end() && tail.history.end().offset < end {
-            match reader.read_entry(tail.history.end()) {
-                Ok(entry) => tail.add(&entry),
-                Err(error) if is_damage(&error) => return Ok((tail, Some(error))),
-                Err(error) => return Err(error),
-            }
-        }
-        Ok((tail, None))
-    })?;
-    Ok((tail, damage.map(|error| files.error(LogFile::Segment(number), error))))
-}
-
-/// Durably shortens a segment, and quarantines the rest if the disk has room for it.
-fn cut(files: &LogFiles, number: u64, bytes: u64) -> io::Result<()> {
-    let name = LogFile::Segment(number);
-    let file = files.open(name, OpenMode::Write)?;
-    let stray = files.stray_path(name);
-
-    let cut = || {
-        let mut rest = vec![0; (file.len()? - bytes).min(2 * super::MAX_SEGMENT_BYTES) as usize];
-        read_full(&*file, bytes, &mut rest)?;
-        if rest.iter().any(|byte| *byte != 0) {
-            let copy = files.vfs.open(&stray, OpenMode::Truncate);
-            let kept = copy.and_then(|copy| copy.write_at(0, &rest).and_then(|()| copy.sync()));
-            let place = match kept.and_then(|()| files.sync_directory()) {
-                Ok(()) => format!("they are in {}", stray.display()),
-                Err(error) => {
-                    let _ = files.vfs.remove(&stray);
-                    format!("they could not be kept: {error}")
-                }
-            };
-            let path = files.path(name);
-            tracing::warn!("{}: cutting {} unreadable bytes; {place}", path.display(), rest.len());
-        }
-        file.truncate(bytes)?;
-        file.sync()
-    };
-    cut().map_err(|error| files.error(name, io::Error::other(error)))
-}
-
-/// Reduces the log to the segments that continue its first readable segment, and quarantines the
-/// others. The last of them may still end with a bad record. A crash only repeats this function.
-fn salvage(files: &mut LogFiles) -> io::Result<()> {
-    files.remove(LogFile::Summary)?;
-    files.remove(LogFile::Damaged)?;
-    let old_ranges = ranges(files);
-    let mut kept: Option<(u64, u64)> = None;
-    for number in segment_numbers(files) {
-        let is_excluded =
-            matches!(old_ranges[..], [(first, last)] if number < first || number > last);
-        if is_excluded || kept.is_some_and(|(_, last)| number != last + 1) {
-            continue;
-        }
-
-        let first = kept.map_or(number, |(first, _)| first);
-        let scanned =
-            read_segments(files, number.saturating_sub(1).max(first), number, &mut VecDeque::new())
-                .and_then(|_| scan(files, number, None, WHOLE_SEGMENT));
-        match scanned {
-            Ok((_, damage)) => {
-                kept = Some((first, number));
-                if damage.is_some() {
-                    break;
-                }
-            }
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => {}
-            Err(error) => return Err(error),
-        }
-    }
-
-    for number in segment_numbers(files) {
-        if kept.is_none_or(|(first, last)| number < first || number > last) {
-            files.quarantine(LogFile::Segment(number))?;
-        }
-    }
-    files.sync_directory()?;
-    for (first, last) in old_ranges {
-        files.remove(LogFile::Range(first, last))?;
-    }
-    if let Some((first, last)) = kept {
-        files.create(LogFile::Range(first, last), &[])?;
-    }
-    files.sync_directory()
 }

@@ -1,7 +1,8 @@
 //! The files and the messages change only on purpose, and those of version 1 stay readable.
 //!
-//! `format-1.txt` has a name and bytes in hex on each line. Never edit it. For a new version, add
-//! the file that the failing test prints, and keep reading the old one.
+//! `format-1.txt` and `watermarks-1.txt` have a name and bytes in hex on each line. Never edit
+//! them. For a new version, add the file that the failing test prints, and keep reading the old
+//! one.
 
 use std::fmt::Write;
 
@@ -10,6 +11,7 @@ use quorate_storage::vfs::OpenMode;
 use super::*;
 
 const FORMAT_1: &str = include_str!("format-1.txt");
+const WATERMARKS_1: &str = include_str!("watermarks-1.txt");
 
 fn line(text: &mut String, name: impl std::fmt::Display, bytes: &[u8]) {
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -47,7 +49,9 @@ fn current_format() -> String {
 
     let mut text = String::new();
     for (path, bytes) in cluster.node(A).files.files() {
-        line(&mut text, path.display(), &bytes);
+        if !is_watermarks(&path) {
+            line(&mut text, path.display(), &bytes);
+        }
     }
     let hello = Hello { follower: NodeId(B), leader: NodeId(A), cluster_id: "cluster".into() };
     line(&mut text, "hello", &hello.encode());
@@ -55,16 +59,35 @@ fn current_format() -> String {
     text
 }
 
-#[test]
-fn this_release_writes_version_1() {
-    let current = current_format();
-    assert!(current == FORMAT_1, "the format has changed to:\n{current}");
+/// The files of a replica that has lost the end of its log, and the messages that mend it.
+fn current_watermarks() -> String {
+    let mut cluster = Cluster::new(&[A, B]);
+    for data in ["one", "two"] {
+        cluster.elect(&[A, B]);
+        let sequence = cluster.end(A) as u64;
+        cluster.commit(A, id(1, sequence), data);
+    }
+    cluster.advance(300);
+    let (path, bytes) = cluster.node(A).files.files().remove(0);
+    let segment = cluster.node(A).files.open(&path, OpenMode::Write).unwrap();
+    segment.truncate(bytes.len() as u64 - 67 + 3).unwrap();
+
+    let mut text = String::new();
+    for (path, bytes) in cluster.node(A).files.files() {
+        line(&mut text, path.display(), &bytes);
+    }
+    cluster.history.clear();
+    cluster.kill(A);
+    cluster.assign(A, &[]);
+    cluster.settle();
+    cluster.history.iter().for_each(|frame| line(&mut text, "message", frame));
+    text
 }
 
-#[test]
-fn the_files_and_messages_of_version_1_are_readable() {
+fn start_with(fixture: &str) -> Cluster {
     let mut cluster = Cluster::new(&[]);
-    for (name, bytes) in parse(FORMAT_1) {
+    cluster.remove_watermarks(A);
+    for (name, bytes) in parse(fixture) {
         match name {
             "hello" => assert_eq!(Hello::decode(&bytes).unwrap().follower, NodeId(B)),
             "message" => drop(PeerMessage::decode(bytes.into(), NodeId(B)).unwrap()),
@@ -74,8 +97,30 @@ fn the_files_and_messages_of_version_1_are_readable() {
             }
         }
     }
-
     cluster.kill(A);
+    cluster
+}
+
+#[test]
+fn this_release_writes_version_1() {
+    for (current, fixture) in [(current_format(), FORMAT_1), (current_watermarks(), WATERMARKS_1)] {
+        assert!(current == fixture, "the format has changed to:\n{current}");
+    }
+}
+
+#[test]
+fn the_watermarks_of_version_1_show_that_an_entry_is_missing() {
+    let mut cluster = start_with(WATERMARKS_1);
+    cluster.assign(A, &[]);
+    assert_eq!(cluster.describe_log(A).trust, Some(watermarks::LogTrust::Mending));
+
+    let read = cluster.read(A, Freshness::Any, 0);
+    assert_eq!(cluster.data(read), ["one"]);
+}
+
+#[test]
+fn the_files_and_messages_of_version_1_are_readable() {
+    let mut cluster = start_with(FORMAT_1);
     cluster.epoch = 10;
     cluster.elect(&[A]);
 

@@ -1,7 +1,7 @@
 //! The log under power failures, failed syncs and damage.
 
-use std::io;
-use std::path::Path;
+use std::assert_matches;
+use std::io::ErrorKind::{InvalidData, ResourceBusy};
 
 use quorate_broker::replicas::conformance::ReplicaLogSuite;
 use quorate_broker::replicas::{LogEntry, LogPosition};
@@ -10,15 +10,28 @@ use quorate_types::Rng;
 
 use super::*;
 use crate::log::{LogFile, LogFiles};
+use crate::watermarks::{WatermarkSlot, Watermarks};
 
 fn open_in(vfs: Arc<dyn Vfs>, directory: &Path, was_clean: bool) -> io::Result<SegmentLog> {
     vfs.create_dir_all(directory)?;
     let names = vfs.list(directory)?;
     let existing = names.iter().filter_map(|entry| Some(LogFile::parse(&entry.name)?.1)).collect();
     let mut files = LogFiles { vfs, directory: directory.into(), partition: partition(), existing };
-    let mut log = SegmentLog::open(&mut files, was_clean)?;
+    let mut log =
+        SegmentLog::open(&mut files, empty_watermark(), was_clean.then_some(Offset::ZERO))?;
     log.set_max_segment_bytes(300);
-    Ok(log)
+    match log.cause_of_rest() {
+        Some(cause) => Err(io::Error::new(io::ErrorKind::InvalidData, cause)),
+        None => Ok(log),
+    }
+}
+
+/// These tests have no watermarks, like the first start after an upgrade.
+fn empty_watermark() -> WatermarkSlot {
+    let (disk, directory) = (MemVfs::new(), conformance::directory("/other", false));
+    disk.create_dir_all(directory.path()).unwrap();
+    let file = Watermarks::open(Arc::new(disk), &directory, &BTreeSet::new()).unwrap();
+    WatermarkSlot::new(Arc::new(file), partition(), watermarks::LogTrust::Intact)
 }
 
 pub(super) fn open(disk: &MemVfs, was_clean: bool) -> io::Result<SegmentLog> {
@@ -148,15 +161,20 @@ fn after_a_crash_a_hole_before_valid_records_is_cut_and_quarantined() {
     disk.open(&path, OpenMode::Write).unwrap().write_at(bytes.len() as u64 - 80, &[0; 8]).unwrap();
     let damaged = disk.files();
 
-    // The failure makes the next start unclean, which must not turn the damage into a torn write.
-    let stopped = disk.copy();
+    // An earlier release has marked the damage that it has found after a clean stop.
     for was_clean in [true, false] {
+        let stopped = disk.copy();
+        if !was_clean {
+            stopped
+                .open(Path::new(&format!("/data/{}.damaged", partition())), OpenMode::Write)
+                .unwrap();
+        }
         assert_eq!(open(&stopped, was_clean).unwrap_err().kind(), io::ErrorKind::InvalidData);
         assert_eq!(stopped.files()[0], damaged[0]);
     }
 
     assert_eq!(read_all(&open(&disk, false).unwrap()).0, entries[..1]);
-    let [(_, kept), (stray, cut)] = &disk.files()[..] else { panic!() };
+    let [(stray, cut), (_, kept)] = &disk.files()[..] else { panic!() };
     assert!(is_log_file(stray.file_name().unwrap().to_str().unwrap()));
     assert_eq!([&kept[..], cut].concat(), damaged[0].1);
 }
@@ -180,7 +198,7 @@ fn damage_at_any_byte_is_found_and_causes_no_wrong_entry() {
                 };
                 assert!(entries.starts_with(&found), "{path:?} at {position}");
                 match error {
-                    Some(error) => assert_eq!(error.kind(), io::ErrorKind::InvalidData),
+                    Some(error) => assert_matches!(error.kind(), InvalidData | ResourceBusy),
                     // The broker compares the end of a log with that at the clean stop.
                     None => assert!(
                         found == entries || (found.len() >= 8 && (is_cut || !was_clean)),
@@ -198,15 +216,14 @@ fn damage_at_any_byte_is_found_and_causes_no_wrong_entry() {
 }
 
 #[test]
-fn any_missing_file_is_damage_and_the_error_says_how_to_salvage_the_rest() {
+fn any_missing_file_is_damage_and_a_salvage_keeps_the_rest() {
     let (intact, entries) = written_log(20);
     assert!(intact.files().len() >= 4);
     for (path, _) in intact.files() {
         let disk = intact.copy();
         disk.remove(&path).unwrap();
-        let error = open(&disk, false).unwrap_err();
+        let error = open(&disk.copy(), false).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);
-        assert!(error.to_string().contains(&format!("{}.salvage", partition())), "{error}");
 
         let bytes = |disk: &MemVfs| disk.files().iter().map(|file| file.1.len()).sum::<usize>();
         let before = bytes(&disk);
@@ -276,5 +293,27 @@ fn the_segment_of_another_partition_is_damage() {
     let own = files.path(LogFile::Segment(0));
     files.partition.index += 1;
     disk.rename(&own, &files.path(LogFile::Segment(0))).unwrap();
-    assert_eq!(SegmentLog::open(&mut files, true).unwrap_err().kind(), io::ErrorKind::InvalidData);
+    let before = disk.files();
+    let log = SegmentLog::open(&mut files, empty_watermark(), Some(Offset::ZERO)).unwrap();
+    assert!(log.cause_of_rest().is_some() && log.end() == Offset::ZERO);
+    assert_eq!(disk.files(), before);
+}
+
+#[test]
+fn a_log_that_is_shorter_than_at_its_clean_stop_is_suspect() {
+    let mut files = open(&MemVfs::new(), true).unwrap().files();
+    let log = SegmentLog::open(&mut files, empty_watermark(), Some(Offset(1))).unwrap();
+    assert_eq!(log.trust(), watermarks::LogTrust::Suspect);
+}
+
+#[test]
+fn a_truncation_waits_until_a_shortened_segment_is_mended() {
+    let (disk, _) = written_log(14);
+    let mut log = open(&disk, true).unwrap();
+    let (path, bytes) = disk.files().remove(1);
+    disk.open(&path, OpenMode::Write).unwrap().truncate(bytes.len() as u64 - 2 * 81).unwrap();
+
+    assert_eq!(log.truncate(Offset(7)).unwrap_err().kind(), ResourceBusy);
+    log.find_holes().unwrap();
+    assert_eq!((log.end(), log.holes()), (Offset(14), vec![Offset(6)]));
 }

@@ -1,18 +1,29 @@
 //! Three nodes of a store on simulated disks, whose messages and jobs a test can hold back.
 
+mod damage;
 mod formats;
 mod log;
 mod stories;
 mod writers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_broker::__private::store::LogDescription;
+use quorate_broker::__private::store::{LogDescription, StoreLink};
 use quorate_broker::replicas::{ReplicaDirectory, ReplicaLog, ReplicaStorage, conformance};
-use quorate_metadata::{ConfigValues, PartitionId};
+use quorate_engine::ReplicatedState;
+use quorate_metadata::__private::watermarks;
+use quorate_metadata::{
+    ConfigKind, ConfigValues, MetadataImage, MetadataStateMachine, PartitionId,
+};
+use quorate_protocol::records::{
+    ConfigRecord, Feature, MetadataRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord,
+    VersionedRecord,
+};
 use quorate_storage::vfs::{Crash, MemVfs, Vfs};
 use quorate_types::{LeaderEpoch, MonoTime, NodeId, Offset, TopicId, Uuid, WallTime};
 
@@ -37,6 +48,21 @@ fn id(writer: u32, sequence: u64) -> WriteId {
     WriteId { writer, sequence, time: WallTime(0) }
 }
 
+const WATERMARKS: [&str; 2] = ["/data/watermarks-1", "/data/watermarks-2"];
+
+fn is_watermarks(path: &Path) -> bool {
+    WATERMARKS.iter().any(|name| path == Path::new(name))
+}
+
+fn image_of(records: impl IntoIterator<Item = MetadataRecord>) -> MetadataImage {
+    let mut image = MetadataImage::default();
+    for data in records {
+        let record = VersionedRecord { version: 0, data };
+        MetadataStateMachine::apply(&mut image, &record, Offset::ZERO).unwrap();
+    }
+    image
+}
+
 struct TestNode {
     files: MemVfs,
     directory: ReplicaDirectory,
@@ -45,16 +71,64 @@ struct TestNode {
     jobs: VecDeque<StoreJob>,
     /// Whether its jobs wait.
     is_disk_slow: bool,
+    /// What the metadata says at its next start.
+    replicas: Vec<i32>,
+    stored_generation: Option<i64>,
 }
 
 impl TestNode {
-    fn start(files: MemVfs, was_closed_cleanly: bool) -> TestNode {
-        let directory = conformance::directory("/data", was_closed_cleanly);
+    fn start(
+        id: i32,
+        files: MemVfs,
+        replicas: Vec<i32>,
+        stored_generation: Option<i64>,
+    ) -> TestNode {
+        let directory = conformance::directory("/data", false);
         files.create_dir_all(directory.path()).unwrap();
+
+        let topic_id = partition().topic.0;
+        let isr = replicas.clone();
+        let mut records: Vec<MetadataRecord> = vec![
+            TopicRecord { name: "t".into(), topic_id, ..Default::default() }.into(),
+            PartitionRecord {
+                topic_id,
+                replicas: replicas.clone(),
+                isr,
+                leader: A,
+                partition_id: 0,
+                ..Default::default()
+            }
+            .into(),
+        ];
+        for broker_id in [A, B, C] {
+            let features = vec![Feature::new(watermarks::FEATURE, watermarks::LEVELS)];
+            records.push(RegisterBrokerRecord { broker_id, features, ..Default::default() }.into());
+        }
+        records.extend(stored_generation.map(|generation| {
+            MetadataRecord::from(ConfigRecord {
+                resource_type: ConfigKind::BROKER.0,
+                resource_name: id.to_string(),
+                name: watermarks::GENERATIONS_CONFIG.to_owned(),
+                value: Some(watermarks::format_generations(&[(directory.id(), generation)])),
+                ..Default::default()
+            })
+        }));
+        StoreLink(&directory).set_image(NodeId(id), &image_of(records));
+
         let mut storage = StoreStorage::new(Arc::new(files.clone()));
-        storage.recover(&directory, &BTreeSet::new()).unwrap();
+        storage.recover(&directory, &[partition()].into()).unwrap();
         let core = StoreNode::new(storage.replicas().clone());
-        TestNode { files, directory, storage, core, jobs: VecDeque::new(), is_disk_slow: false }
+        let jobs = VecDeque::new();
+        TestNode {
+            files,
+            directory,
+            storage,
+            core,
+            jobs,
+            is_disk_slow: false,
+            replicas,
+            stored_generation,
+        }
     }
 }
 
@@ -77,7 +151,8 @@ struct Cluster {
 impl Cluster {
     /// The first node of `isr` leads.
     fn new(isr: &[i32]) -> Cluster {
-        let nodes = [A, B, C].map(|id| (id, TestNode::start(MemVfs::new(), false)));
+        let nodes =
+            [A, B, C].map(|id| (id, TestNode::start(id, MemVfs::new(), vec![A, B, C], None)));
         let mut cluster = Cluster {
             nodes: nodes.into(),
             now: MonoTime::ZERO,
@@ -106,24 +181,32 @@ impl Cluster {
     }
 
     fn assign(&mut self, id: i32, isr: &[i32]) {
+        self.try_assign(id, isr).unwrap();
+    }
+
+    fn try_assign(&mut self, id: i32, isr: &[i32]) -> io::Result<()> {
         let isr = Vec::from_iter(isr.iter().copied().map(NodeId));
         let node = self.nodes.get_mut(&id).unwrap();
         let epoch = LeaderEpoch(self.epoch);
         let mut assigned =
             conformance::assignment(partition(), &node.directory, NodeId(id), &isr, epoch);
         assigned.configs = self.configs.clone();
-        node.storage.assign(&assigned).unwrap();
+        node.storage.assign(&assigned)
     }
 
     fn kill(&mut self, id: i32) {
-        let files = self.node(id).files.clone();
-        self.nodes.insert(id, TestNode::start(files, false));
+        let TestNode { files, replicas, stored_generation, .. } = self.nodes.remove(&id).unwrap();
+        self.nodes.insert(id, TestNode::start(id, files, replicas, stored_generation));
         self.messages.retain(|(from, to, _)| *from != id && receiver(*to) != id);
     }
 
     fn cut_power(&mut self, id: i32) {
         self.node(id).files.crash(Crash::LoseUnsynced);
         self.kill(id);
+    }
+
+    fn remove_watermarks(&mut self, id: i32) {
+        WATERMARKS.iter().for_each(|path| self.node(id).files.remove(path.as_ref()).unwrap());
     }
 
     fn isolate(&mut self, id: i32) {

@@ -1,9 +1,6 @@
 //! For each rule of the store, a history in which a simpler rule fails.
 
-use quorate_engine::ReplicatedState;
-use quorate_metadata::{ConfigKind, ConfigResource, MetadataImage, MetadataStateMachine};
-use quorate_protocol::records::{ConfigRecord, VersionedRecord};
-use quorate_storage::vfs::OpenMode;
+use quorate_metadata::ConfigResource;
 
 use super::*;
 use crate::messages::Body;
@@ -18,9 +15,7 @@ fn with_retention(isr: &[i32], bytes: &str) -> Cluster {
         value: Some(bytes.to_owned()),
         ..Default::default()
     };
-    let record = VersionedRecord { version: 0, data: record.into() };
-    let mut image = MetadataImage::default();
-    MetadataStateMachine::apply(&mut image, &record, Offset::ZERO).unwrap();
+    let image = image_of([record.into()]);
 
     let mut cluster = Cluster::new(isr);
     cluster.configs = image.configs().values(&ConfigResource::topic("t"));
@@ -141,7 +136,8 @@ fn concurrent_writes_share_their_syncs() {
 
     cluster.node(C).is_disk_slow = true;
     let writes = Vec::from_iter((1..=64).map(|writer| cluster.write(A, id(writer, 1), "x")));
-    cluster.heal();
+    cluster.node(C).is_disk_slow = false;
+    cluster.settle();
 
     let offsets = writes.iter().map(|write| cluster.token(*write).offset.0);
     assert!(offsets.eq(1..=64));
@@ -210,7 +206,8 @@ fn a_new_leader_serves_no_read_before_it_knows_the_earlier_commits() {
 fn reads_write_nothing_and_share_a_confirmation() {
     let mut cluster = Cluster::new(&[A, B, C]);
     assert_eq!(cluster.latest(A), NOTHING);
-    assert!(cluster.nodes.values().all(|node| node.files.files().is_empty()));
+    let has_only_watermarks = |node: &TestNode| node.files.files().len() == 2;
+    assert!(cluster.nodes.values().all(has_only_watermarks));
 
     cluster.commit(A, id(1, 1), "x");
     cluster.advance(100);
@@ -325,7 +322,9 @@ fn ids_and_tokens_outlive_trimming_a_restart_and_a_copy_from_the_start_of_the_le
     cluster.advance(100);
 
     for node in [A, B, C] {
-        let bytes: usize = cluster.node(node).files.files().iter().map(|file| file.1.len()).sum();
+        let mut files = cluster.node(node).files.files();
+        files.retain(|(path, _)| !is_watermarks(path));
+        let bytes: usize = files.iter().map(|file| file.1.len()).sum();
         assert!((10_000..16_000).contains(&bytes), "{bytes}");
 
         cluster.cut_power(node);
@@ -386,7 +385,11 @@ fn only_a_follower_outside_the_isr_repeats_its_fetch() {
     let sent = cluster.sent_count;
     cluster.advance(5000);
     assert_eq!(cluster.sent_count, sent);
-    assert!(cluster.nodes.values().all(|node| node.core.deadline().is_none()));
+
+    // Only the scrub has a timer, which is due once a second.
+    cluster.advance(1000 - cluster.now.0 / 1000 % 1000 + 100);
+    let soon = cluster.now + Duration::from_millis(500);
+    assert!(cluster.nodes.values().all(|node| node.core.deadline() > Some(soon)));
 
     // The leader has not heard yet that this follower has left.
     let node = cluster.node(B);
@@ -454,36 +457,6 @@ fn a_write_that_finds_no_room_leaves_nothing() {
     cluster.kill(A);
     cluster.elect(&[A]);
     assert_eq!(cluster.latest(A), ["x"]);
-}
-
-#[test]
-fn damage_takes_only_its_replica_offline() {
-    let mut cluster = Cluster::new(&[A, B]);
-    cluster.commit(A, id(1, 1), "x");
-    let (path, bytes) = cluster.node(A).files.files().remove(0);
-    let file = cluster.node(A).files.open(&path, OpenMode::Write).unwrap();
-    file.write_at(bytes.len() as u64 - 1, b"y").unwrap();
-
-    let read = cluster.read(A, Freshness::Latest, 0);
-    assert_eq!(cluster.error(read), Some(StoreError::Unavailable));
-    let write = cluster.write(A, id(1, 2), "z");
-    assert_eq!(cluster.error(write), Some(StoreError::NotLeader));
-    let directory = &cluster.node(A).directory;
-    assert!(!directory.is_intact() && !directory.has_failed());
-
-    // The next start does not take the damage for a torn write.
-    cluster.cut_power(A);
-    let node = cluster.node(A);
-    let mut idle =
-        conformance::assignment(partition(), &node.directory, NodeId(A), &[], LeaderEpoch(1));
-    assert!(node.storage.assign(&idle).is_err());
-
-    let salvage = format!("/data/{}.salvage", partition());
-    node.files.open(salvage.as_ref(), OpenMode::Write).unwrap();
-    cluster.kill(A);
-    idle.directory = cluster.node(A).directory.clone();
-    cluster.node(A).storage.assign(&idle).unwrap();
-    assert!(!cluster.describe_log(A).is_durable);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The probes and the metrics of a store's node.
 
 use quorate_kafka_node::metrics::{KafkaMetrics, prometheus_text};
-use quorate_node::metrics::MetricKind::Gauge;
+use quorate_node::metrics::MetricKind::{Counter, Gauge};
 use quorate_node::metrics::{NodeMetrics, PrometheusText};
 use quorate_runtime::http::{HttpServer, NodeReport, serve_node};
 use quorate_store::{HostedReplicas, ReplicaProgress};
@@ -11,9 +11,12 @@ use crate::RunningBroker;
 type ReplicaMetric = (&'static str, &'static str, fn(&ReplicaProgress) -> f64);
 
 #[rustfmt::skip]
-const REPLICA_METRICS: [ReplicaMetric; 5] = [
+const REPLICA_METRICS: [ReplicaMetric; 8] = [
     ("quorate_store_replica_leader", "1 if the replica leads.", |replica| replica.is_leader.into()),
     ("quorate_store_replica_offline", "1 if the replica or its disk has failed.", |replica| replica.is_offline.into()),
+    ("quorate_store_replica_suspect", "1 if the replica may have lost entries, and is not in sync yet.", |replica| replica.is_suspect.into()),
+    ("quorate_store_replica_damaged", "1 if the replica waits for a good copy of an entry.", |replica| replica.is_damaged.into()),
+    ("quorate_store_replica_kept_bytes", "Size of the files with bytes that were cut from the log.", |replica| replica.kept_bytes as f64),
     ("quorate_store_replica_bytes", "Size of the replica's log.", |replica| replica.bytes as f64),
     ("quorate_store_replica_end_offset", "End of the replica's log.", |replica| replica.end.0 as f64),
     ("quorate_store_replica_high_watermark", "End of the entries that the replica knows to be committed.", |replica| replica.high_watermark.0 as f64),
@@ -53,6 +56,14 @@ impl NodeReport for StoreReport {
                 text.write_sample("", &labels, *lag as f64);
             }
         }
+
+        let (passes, share) = self.replicas.scrub_progress();
+        let help = "Passes over all replicas that the scrub of this process has completed.";
+        text.begin_metric("quorate_store_scrub_passes_total", Counter, help);
+        text.write_sample("", &[], passes as f64);
+        let help = "Share of the node's bytes that the present pass of the scrub has read.";
+        text.begin_metric("quorate_store_scrub_progress", Gauge, help);
+        text.write_sample("", &[], share);
         prometheus_text(&self.metrics) + &String::from(text)
     }
 }

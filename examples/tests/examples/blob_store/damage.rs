@@ -41,7 +41,7 @@ impl Damage {
 }
 
 /// Damages the replica of the current leader once for each case, while a client writes.
-async fn check_rebuilds(cases: &[(NodeState, Damage, Segment)]) {
+async fn check_repairs(cases: &[(NodeState, Damage, Segment)]) {
     let (mut processes, mut clients) = start_nodes(Processes::new(), &[11, 12, 13]).await;
     processes.run("topics create t -p 1 --config min.insync.replicas=2 --bootstrap-controller @");
     for size in [MAX_BLOB_BYTES, MAX_BLOB_BYTES, 1000] {
@@ -71,7 +71,7 @@ async fn check_rebuilds(cases: &[(NodeState, Damage, Segment)]) {
             processes.start(node);
         }
 
-        // Some damage is found only by a read. That read fails, and never returns a wrong blob.
+        // Some damage is found only by a read. That read waits or fails, and returns no wrong blob.
         let expected = clients.read_latest(id).await;
         let address = processes.address(node);
         loop {
@@ -89,7 +89,7 @@ async fn check_rebuilds(cases: &[(NodeState, Damage, Segment)]) {
 
         clients.wait_for_full_isrs().await;
         processes.assert_all_run();
-        println!("{state:?}, {damage:?}, {segment:?}: rebuilt in {:.1?}", began.elapsed());
+        println!("{state:?}, {damage:?}, {segment:?}: whole in {:.1?}", began.elapsed());
     }
 
     clients.stop_writers().await;
@@ -102,20 +102,20 @@ fn all_cases(state: NodeState) -> Vec<(NodeState, Damage, Segment)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_with_a_flipped_byte_is_rebuilt_without_a_restart() {
-    check_rebuilds(&[(NodeState::Leading, Damage::FlippedByte, Segment::First)]).await;
+async fn a_leader_with_a_flipped_byte_is_mended_without_a_restart() {
+    check_repairs(&[(NodeState::Leading, Damage::FlippedByte, Segment::First)]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, so CI runs it"]
-async fn slow_a_running_leader_is_rebuilt_after_each_kind_of_damage() {
-    check_rebuilds(&all_cases(NodeState::Leading)).await;
+async fn slow_a_running_leader_is_repaired_after_each_kind_of_damage() {
+    check_repairs(&all_cases(NodeState::Leading)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, so CI runs it"]
-async fn slow_a_stopped_or_killed_node_is_rebuilt_after_each_kind_of_damage() {
-    check_rebuilds(&[NodeState::Stopped, NodeState::Killed].map(all_cases).concat()).await;
+async fn slow_a_stopped_or_killed_node_is_repaired_after_each_kind_of_damage() {
+    check_repairs(&[NodeState::Stopped, NodeState::Killed].map(all_cases).concat()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -671,3 +671,24 @@ fn a_follower_that_is_out_of_space_leaves_the_isr_as_soon_as_it_stores_nothing()
     leader.fetch(3, 5);
     assert_eq!(leader.take_proposed(), [1, 2, 3]);
 }
+
+#[test]
+fn a_follower_whose_replica_has_failed_delays_no_commit() {
+    let mut leader = Leader::new(&[1, 2, 3]);
+    [2, 3].into_iter().for_each(|follower| leader.fetch(follower, 0));
+    leader.change_metadata(|log| {
+        let directories = [broker_directory(1), broker_directory(2), DirectoryId::LOST];
+        let topic_id = partition_id(1, 0).topic.0;
+        log.push_record(MetadataRecord::PartitionChange(PartitionChangeRecord {
+            topic_id,
+            partition_id: 0,
+            isr: Some(vec![1, 2]),
+            directories: Some(directories.map(|directory| directory.0).into()),
+            ..Default::default()
+        }))
+    });
+
+    leader.append(5);
+    leader.fetch(2, 5);
+    assert_eq!(leader.high_watermark(), 5);
+}

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use quorate_metadata::__private::Durability;
+use quorate_metadata::__private::watermarks::{LogTrust, has_watermarks};
 use quorate_metadata::balancing::REPLACE_AFTER_CONFIG;
 use quorate_metadata::{MetadataImage, Partition, PartitionId};
 use quorate_types::{DirectoryId, NodeId};
@@ -42,6 +43,7 @@ pub(in crate::replication) fn collect_evidence<'a>(
         reported_logs: reports.iter().filter_map(|report| report.log.as_ref()).collect(),
         is_last_leader_next: has_elr && partition.isr.is_empty() && partition.elr.is_empty(),
         commits_need_follower,
+        has_spare_copy: min_isr.unwrap_or(1) > 1 && older_count > 2,
         has_unknown_isr: partition.has_unknown_isr(),
         has_elr,
         timeout,
@@ -77,6 +79,10 @@ fn collect_replica<'a>(
     });
     let is_unread = status == ReplicaPresence::Available && report.is_none();
 
+    let has_watermarks = has_watermarks(active.image, id);
+    let trust = report.filter(|_| has_watermarks && log.is_some()).map(|report| report.trust);
+    let is_in_elr = partition.is_in_elr(id);
+
     // Without ELR, the last leader stays in the ISR. It had all records, however new it is.
     let is_last_leader = match (partition.isr.as_slice(), partition.last_known_elr.as_slice()) {
         (_, [leader]) | ([leader], _) => *leader == id,
@@ -94,7 +100,11 @@ fn collect_replica<'a>(
         is_registered: active.image.broker(id).is_some(),
         is_marked: active.is_marked(id),
         is_last_leader,
-        is_eligible: partition.is_in_isr(id) || partition.is_in_elr(id),
+        is_eligible: partition.is_in_isr(id)
+            || (is_in_elr && trust.is_none_or(|trust| trust == LogTrust::Intact)),
+        is_in_elr: is_in_elr || report.is_some_and(|report| report.was_in_elr),
+        has_watermarks,
+        trust,
         is_being_added: partition.adding.contains(&id),
         is_unfinished_copy: is_copy && has_repair_key(active.image),
         is_presumed_empty: partition.is_presumed_empty(id),
@@ -106,6 +116,22 @@ fn collect_replica<'a>(
         running_for: active.now.since(first_contact),
         silent_for: last_contact.map(|at| active.now.since(at)),
     }
+}
+
+/// Whether a member of the ELR may lead without a comparison of the logs. A replica with a
+/// watermark stays in the ELR after a crash, so only its report can tell.
+pub(in crate::replication) fn can_lead_from_elr(
+    active: ActiveBrokers<'_>,
+    id: PartitionId,
+    partition: &Partition,
+    node: NodeId,
+) -> bool {
+    if partition.replicas.len() == 1 || !has_watermarks(active.image, node) {
+        return true;
+    }
+    let reports = active.managers.reported_logs.partitions.get(&id);
+    let report = reports.and_then(|reports| current_report(active.image, partition, reports, node));
+    report.is_some_and(|report| report.trust == LogTrust::Intact)
 }
 
 /// Whether a replica runs or starts, and is no unfinished copy. It may then have all committed

@@ -21,6 +21,8 @@ pub struct Winner {
 pub enum ElectionReason {
     /// The logs were compared.
     MostCompleteLog,
+    /// The logs were compared, and their watermarks prove the winner complete.
+    NewestLog,
     /// The logs cannot be compared, and Kafka elects the last leader.
     LastLeader,
     /// No replica has its old disk and its files.
@@ -59,6 +61,8 @@ pub enum NoWinner {
     Unreadable(Vec<(NodeId, String)>),
     /// These replicas have new disks, and only their old disks may have some records.
     NewDisk(Vec<NodeId>),
+    /// These replicas have lost entries or may have, and no other log is known to be complete.
+    Suspect(Vec<NodeId>),
     /// No log is proven to be the right one.
     Diverged {
         /// Whether the cause may also be that the longest log is on a new disk.
@@ -109,6 +113,7 @@ impl fmt::Display for ElectionReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::MostCompleteLog => "it has the most complete of the reported logs",
+            Self::NewestLog => "it has the newest of the reported logs",
             Self::LastLeader => "it was the last leader",
             Self::AllPresumedEmpty => "all replicas are presumed empty",
             Self::Forced => "an operator or unclean.leader.election.enable has forced an election",
@@ -151,6 +156,12 @@ impl fmt::Display for NoWinner {
             Self::NewDisk(replicas) => write!(
                 f,
                 "{} has a new disk, and the old one may have the best log",
+                name_brokers(replicas, "and")
+            ),
+            Self::Suspect(replicas) => write!(
+                f,
+                "{} may have lost entries by damage or a restore, and no other log is known to be \
+                 complete",
                 name_brokers(replicas, "and")
             ),
             Self::Diverged { may_be_new_disk: false } => f.write_str("the logs have diverged"),

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_types::{NodeId, Offset};
 
 use crate::replication::log_epochs::LogEpochs;
@@ -20,6 +21,8 @@ pub struct Evidence<'a> {
     pub is_last_leader_next: bool,
     /// Whether the last leader has committed nothing alone, because the minimum ISR is above 1.
     pub commits_need_follower: bool,
+    /// Whether one replica can stay away while a commit still has a copy, and another log is left.
+    pub has_spare_copy: bool,
     /// Whether a recovery of the controllers has forgotten the ISR, the ELR and the last leader.
     pub has_unknown_isr: bool,
     /// Whether the feature ELR is on.
@@ -41,8 +44,14 @@ pub struct ReplicaEvidence<'a> {
     pub is_marked: bool,
     /// Whether the replica has led last.
     pub is_last_leader: bool,
-    /// Whether the replica is in the ISR or the ELR.
+    /// Whether the replica is in the ISR or the ELR, unless it reports a crash or a loss since.
     pub is_eligible: bool,
+    /// Whether the replica is in the ELR, or has left it since the last leadership.
+    pub is_in_elr: bool,
+    /// Whether the replica stores a watermark.
+    pub has_watermarks: bool,
+    /// What that watermark shows, once the replica has reported its log.
+    pub trust: Option<LogTrust>,
     /// Whether a reassignment is adding the replica.
     pub is_being_added: bool,
     /// Whether the replica is being added, and was never known to be complete.
@@ -126,6 +135,11 @@ impl<'a> ReplicaEvidence<'a> {
     /// Whether the replica is known to have all committed records.
     pub(crate) fn is_complete(&self) -> bool {
         self.is_eligible && !self.is_presumed_empty
+    }
+
+    /// Whether the replica has reported a log that its watermark confirms.
+    pub(crate) fn is_trusted(&self) -> bool {
+        self.trust.is_some_and(|trust| !trust.is_suspect())
     }
 
     /// Whether the replica still has its disk and its files, and its log loses nothing in a crash.
@@ -233,7 +247,7 @@ impl<'a> Evidence<'a> {
         // If the leader syncs and commits nothing alone, a follower has synced each commit too.
         let has_other_copy = replica.is_last_leader
             && self.commits_need_follower
-            && replica.log.is_some_and(|log| log.syncs)
+            && replica.log.is_some_and(|log| log.syncs || replica.has_watermarks)
             && self.ids(|other| other.is_presumed_empty) == [replica.id];
         let is_replaceable =
             has_other_copy || self.last_leader().is_some_and(ReplicaEvidence::is_durable);

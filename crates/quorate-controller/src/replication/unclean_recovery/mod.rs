@@ -10,6 +10,7 @@
 //! | Mode | Waits for | Leaves the choice to an operator if |
 //! |---|---|---|
 //! | `Automatic` | complete replicas, and then all others (rules 2 and 3) | the logs have diverged, and the last leader cannot settle that (rule 4) |
+//! | `Automatic`, with watermarks | see [`witnesses`], which replaces rules 1 to 4, 7 and 8 | no log is proven complete |
 //! | `Automatic`, with stock brokers | the same, without a timeout | no log covers all others (rule 10) |
 //! | `Automatic` or `Forced`, with an unknown ISR | every replica, without a timeout | a log cannot be ranked (rule 11) |
 //! | `Forced`, `Requested` | running replicas, briefly (rule 5) | never |
@@ -55,6 +56,8 @@
 //!     and the highest epoch and end wins.** Any replica may have led alone in the lost records.
 //!     This rule replaces all others unless an operator elects, also if the topic allows unclean
 //!     elections, because the recovery has taken the partition's leader away.
+//! 12. **A log that is being mended is awaited until the timeout.** It has reported only its
+//!     readable prefix, and an election would cut the rest.
 //!
 //! The logs of stock brokers can diverge if a new leader dies within a heartbeat interval of its
 //! election. Such a partition waits for an operator.
@@ -64,13 +67,15 @@ mod decision;
 mod evidence;
 #[cfg(test)]
 mod tests;
+mod witnesses;
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_types::NodeId;
 
-pub(super) use self::collect::{collect_evidence, has_repair_key, is_returning};
+pub(super) use self::collect::{can_lead_from_elr, collect_evidence, has_repair_key, is_returning};
 pub(super) use self::decision::name_brokers;
 pub use self::decision::{ElectionReason, NoWinner, Proof, Winner};
 pub use self::evidence::{Evidence, KnownLog, LogAccess, ReplicaEvidence, ReplicaPresence};
@@ -132,6 +137,7 @@ fn assert_needs_no_consent(evidence: &Evidence, winner: &ReplicaEvidence, reason
             contains_complete_logs(evidence, winner)
                 && winner.epochs().zip(of_leader).is_none_or(|(own, last)| own.extends(last))
         }
+        ElectionReason::NewestLog => witnesses::is_proven_complete(evidence, winner),
         ElectionReason::LastLeader => winner.is_last_leader && !winner.is_presumed_empty,
         ElectionReason::AllPresumedEmpty => evidence.are_all_presumed_empty(),
         ElectionReason::Forced => false,
@@ -149,6 +155,12 @@ fn choose(evidence: &Evidence, mode: RecoveryMode) -> Choice {
         }
         RecoveryMode::Proposal { .. } => {}
         _ if evidence.replicas.len() == 1 => return choose_without_logs(evidence, mode, true),
+        RecoveryMode::Automatic if witnesses::apply_to(evidence) => {
+            return witnesses::choose(evidence);
+        }
+        _ if let replicas @ [_, ..] = &awaited_for_mending(evidence, mode)[..] => {
+            return Err(NoWinner::Logs { replicas: replicas.to_vec(), has_timeout: true });
+        }
         RecoveryMode::Automatic | RecoveryMode::Forced if evidence.has_unknown_isr => {
             return choose_after_recovery(evidence);
         }
@@ -181,6 +193,14 @@ fn choose(evidence: &Evidence, mode: RecoveryMode) -> Choice {
         }
         choice => choice,
     }
+}
+
+/// Rule 12.
+fn awaited_for_mending(evidence: &Evidence, mode: RecoveryMode) -> Vec<NodeId> {
+    let timeout =
+        if mode == RecoveryMode::Automatic { evidence.timeout } else { FORCED_ELECTION_TIMEOUT };
+    let has_time = evidence.log_ages().any(|age| age < timeout);
+    evidence.ids(|replica| has_time && replica.trust == Some(LogTrust::Mending))
 }
 
 /// Rule 11.
@@ -310,23 +330,25 @@ fn is_awaited(evidence: &Evidence, mode: RecoveryMode, replica: &ReplicaEvidence
 
 /// Rules 2 and 3.
 fn can_skip(evidence: &Evidence, replica: &ReplicaEvidence) -> bool {
-    if !evidence.is_last_leader_intact() {
-        return false;
-    }
+    evidence.is_last_leader_intact() && has_timed_out(evidence, replica)
+}
 
+/// Whether the election has waited long enough for a replica.
+fn has_timed_out(evidence: &Evidence, replica: &ReplicaEvidence) -> bool {
     // A running broker registers again if an operator has unregistered it by mistake.
     if !replica.is_registered {
         return !replica.is_running();
     }
 
     // A placeholder hides that a replica is offline, and will therefore never report.
-    let will_report = replica.is_running() && !replica.is_presumed_empty;
+    let will_report = replica.is_running() && !replica.is_presumed_empty && replica.trust.is_none();
     if will_report {
         return false;
     }
 
     // The timeout restarts with each replica that returns, because the others may be following it.
-    let quiet_for = evidence.log_ages().chain(replica.silent_for).min();
+    let silent_for = replica.silent_for.filter(|_| replica.trust.is_none());
+    let quiet_for = evidence.log_ages().chain(silent_for).min();
     quiet_for.is_some_and(|quiet_for| quiet_for >= evidence.timeout)
 }
 
@@ -485,6 +507,11 @@ fn name_obstacle(evidence: &Evidence, reason: NoWinner) -> NoWinner {
 
 /// What the election of `winner` is known to keep.
 fn prove(evidence: &Evidence, winner: &ReplicaEvidence) -> Proof {
+    if witnesses::apply_to(evidence) && evidence.replicas.len() > 1 {
+        let is_complete = witnesses::is_proven_complete(evidence, winner);
+        return if is_complete { Proof::CompleteLog } else { Proof::None };
+    }
+
     // An unknown ISR has consisted of some of the replicas. If each commit has reached two logs,
     // unnoticed damage of one log loses nothing.
     let is_kept = |replica: &ReplicaEvidence| replica.is_durable() && winner.covers(replica);

@@ -8,6 +8,8 @@
 //! | `new`, `cut` | on a new disk, has lost files |
 //! | `down`, `sick`, `gone` | stopped, running but fenced, unregistered |
 //! | `cached`, `stock`, `mute` | it does not sync, is a stock broker, cannot describe its log |
+//! | `crashed`, `suspect`, `mending` | all replicas have watermarks, and this one reports that state |
+//! | `old` | this replica has no watermark |
 //! | `recovered` | the ISR is unknown |
 //! | `min2` | the minimum ISR is 2 instead of 1 |
 //! | `late` | the timeout has passed |
@@ -34,7 +36,7 @@ fn with_evidence<T>(case: &str, use_evidence: impl FnOnce(&Evidence) -> T) -> T 
 
     let replicas = (1..).zip(&words).zip(&logs).map(|((id, words), log)| {
         let has = |word| words.contains(&word);
-        let syncs = !has("cached") && !has("stock");
+        let syncs = !has("cached") && !has("stock") && !has("suspect");
         let status = match (has("down") || has("gone"), has("sick")) {
             (true, _) => ReplicaPresence::Down,
             (_, true) => ReplicaPresence::Starting,
@@ -52,13 +54,22 @@ fn with_evidence<T>(case: &str, use_evidence: impl FnOnce(&Evidence) -> T) -> T 
             max_unsynced_entries: 0,
             age,
         });
+        let trusts = [
+            ("crashed", LogTrust::Crashed),
+            ("suspect", LogTrust::Suspect),
+            ("mending", LogTrust::Mending),
+        ];
+        let trust = trusts.iter().find(|(word, _)| has(word)).map(|(_, trust)| *trust);
         ReplicaEvidence {
+            has_watermarks: trusts.iter().any(|(word, _)| case.contains(word)) && !has("old"),
+            trust,
+            is_in_elr: has("elr"),
             id: NodeId(id),
             status,
             is_registered: !has("gone"),
             is_marked: has("marked"),
             is_last_leader: has("last"),
-            is_eligible: has("elr"),
+            is_eligible: has("elr") && trust.is_none(),
             is_being_added: has("copy"),
             is_unfinished_copy: has("copy"),
             is_presumed_empty: has("new") || has("cut"),
@@ -75,6 +86,7 @@ fn with_evidence<T>(case: &str, use_evidence: impl FnOnce(&Evidence) -> T) -> T 
         is_last_leader_next: !case.contains("elr"),
         has_unknown_isr: case.contains("recovered"),
         commits_need_follower: case.contains("min2"),
+        has_spare_copy: case.contains("min2") && words.len() > 2,
         has_elr: true,
         timeout: DEFAULT_RECOVERY_TIMEOUT,
     })
@@ -231,4 +243,53 @@ fn after_a_recovery_every_replica_is_awaited_and_the_highest_epoch_and_end_wins(
         ("recovered 0:10 | 0:10 | mute", "operator", "operator"),
     ]);
     assert_eq!(outcome("recovered 0:10 | 0:50 | down", RecoveryMode::Requested), "2!");
+}
+
+/// Each row has a case, and the outcome of an automatic election.
+#[track_caller]
+fn assert_automatic(table: &[(&str, &str)]) {
+    for (case, expected) in table {
+        assert_eq!(outcome(case, RecoveryMode::Automatic), *expected, "{case}");
+    }
+}
+
+#[test]
+fn a_witness_or_all_logs_prove_the_newest_log_complete() {
+    assert_automatic(&[
+        ("last elr crashed 0:10 | elr crashed 0:12 | crashed 0:8", "2"),
+        ("last crashed 0:20 | crashed 0:20 | crashed 1:11,0:10", "3"),
+        ("last cut suspect 0:5 | cut suspect 0:5 | elr crashed 0:20", "3"),
+        ("suspect 0:20 | last elr crashed 0:20 | crashed 0:20", "2"),
+        ("suspect 0:21 | last elr crashed 0:20 | crashed 0:20", "1"),
+        ("marked crashed 0:20 | last elr crashed 0:20 | crashed 0:20", "2"),
+        ("last cut suspect 0:5 | crashed 0:20 | crashed 0:20", "operator"),
+        ("last cut mending 0:5 | cut mending 0:9 | cut mending 0:7 late", "operator"),
+        ("last new suspect - | crashed 0:20 | crashed 0:20", "operator"),
+        ("last new suspect - | new suspect - | new suspect -", "1!"),
+    ]);
+}
+
+#[test]
+fn a_replica_with_a_watermark_is_skipped_only_beside_a_witness_and_a_second_log() {
+    assert_automatic(&[
+        ("last elr down | elr crashed 0:20 | crashed 0:10 min2", "wait"),
+        ("last elr down | elr crashed 0:20 | crashed 0:10 min2 late", "2"),
+        ("last elr gone | elr crashed 0:20 | crashed 0:10 min2", "2"),
+        ("last elr down | elr crashed 0:20 | suspect 0:20 min2 late", "wait"),
+        ("last elr down | elr crashed 0:20 | down min2 late", "wait"),
+        ("last elr down | crashed 0:20 | crashed 0:20 min2 late", "wait"),
+        ("last elr down | cut suspect 0:5 | cut suspect 0:5 min2 late", "wait"),
+        ("last elr sick | elr crashed 0:20 | crashed 0:20 min2 late", "wait"),
+        ("last elr crashed 0:20 | down | down late", "1"),
+        ("last elr down | elr crashed 0:20 min2 late", "2"),
+        // The rest of a log may have an entry that the witness has lost unnoticed.
+        ("last cut mending 0:5 | elr crashed 0:20 | crashed 0:10 min2", "wait"),
+        ("last cut mending 0:5 | elr crashed 0:20 | crashed 0:10 min2 late", "2"),
+        ("down crashed 0:21 | elr crashed 0:20 | down min2 late", "wait"),
+        ("mending 0:5 | mending 0:9 recovered", "wait"),
+        // A replica without a watermark keeps the other rules.
+        ("last elr down old | elr crashed 0:20 | crashed 0:10 min2 late", "wait"),
+        ("last old 0:10 | elr crashed 0:20 | crashed 0:10 min2", "2"),
+        ("last new suspect - min2 | old 0:10 | crashed 0:10", "2!"),
+    ]);
 }

@@ -71,7 +71,7 @@ impl DataSimulation<Store> {
     pub(in crate::data) fn start_store(&mut self, broker: NodeId) {
         let max_segment_bytes = self.store.max_segment_bytes;
         let capacity = self.choose_capacity(broker);
-        let has_damage = !self.damage_marks(broker).is_empty();
+        let has_damage = self.store.damaged_disks.contains(&broker);
         let Some(process) = self.process(broker) else {
             return;
         };

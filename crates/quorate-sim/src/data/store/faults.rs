@@ -2,24 +2,18 @@
 //! and a damaged replica that must be rebuilt without a restart.
 
 use std::io;
-use std::path::PathBuf;
 
 use quorate_broker::replicas::{PartitionReplica, ReplicaDirectory};
 use quorate_metadata::PartitionId;
-use quorate_storage::vfs::{Vfs, replace_file};
 use quorate_store::{SegmentLog, StoreJob, StoreJobResult};
 use quorate_types::{ErrorCode, NodeId};
 
 use super::Store;
 use crate::data::brokers::{LARGE_DISK, broker_node};
 use crate::data::simulation::DataSimulation;
-use crate::kafka::driver::Workload;
 use crate::violation::CheckResult;
 
 const REBUILT: &str = "a failed replica is rebuilt without a restart when another replica leads";
-
-/// How often a process of a store rebuilds one replica.
-const MAX_REBUILDS: u32 = 3;
 
 pub(super) fn is_offline(replica: &PartitionReplica<SegmentLog>) -> bool {
     replica.leader_isr(None) == Err(ErrorCode::KafkaStorageError)
@@ -55,11 +49,6 @@ impl DataSimulation<Store> {
         }
         self.nodes.note(Some(broker), || "fails a sync of records");
 
-        // A read that misses the dropped pages before the result arrives marks its log as damaged.
-        for &id in &self.partitions {
-            self.store.damage_counts.entry((broker, id)).or_default();
-        }
-
         let files = &self.brokers[&broker].files;
         files.fail_syncs(0, 1);
         let result = job.run();
@@ -76,22 +65,19 @@ impl DataSimulation<Store> {
         }
     }
 
-    /// Fails a replica as a wrong checksum does. The rebuild discards the replica's entries, so the
-    /// damage counts among the disks that the run loses.
+    /// Fails a replica as damage does that cannot be mended. The rebuild discards the replica's
+    /// entries, so the damage counts among the disks that the run loses.
     pub(in crate::data) fn damage_replica(&mut self, broker: NodeId, id: PartitionId) {
         let may_lose_disk = self.faults.lost_disks < self.invariants.settings.max_lost_disks;
         let Some(process) = self.store.processes.get_mut(&broker).filter(|_| may_lose_disk) else {
             return;
         };
-        let count = self.store.damage_counts.entry((broker, id)).or_default();
         let error = io::Error::new(io::ErrorKind::InvalidData, "a simulated fault");
-        if *count == MAX_REBUILDS
-            || process.replicas.with_replica(id, |replica| replica.on_log_error(error)).is_none()
-        {
+        if process.replicas.with_replica(id, |replica| replica.on_log_error(error)).is_none() {
             return;
         }
 
-        *count += 1;
+        self.store.failed_replicas.insert((broker, id));
         self.faults.lost_disks += 1;
         self.invariants.on_replica_damaged(id, broker);
         if let Some(process) = self.process(broker) {
@@ -101,25 +87,20 @@ impl DataSimulation<Store> {
         self.wake_store(broker);
     }
 
-    /// Raises the capacities, waits for the rebuilds, and salvages the other damaged logs.
+    /// Raises the capacities, and waits for the rebuilds.
     pub(in crate::data) fn end_store_faults(&mut self) -> CheckResult {
         for process in self.brokers.values_mut().filter_map(|broker| broker.process.as_mut()) {
             let capacity = &mut process.storage.capacity;
             *capacity = capacity.map(|_| LARGE_DISK.total_bytes / 2);
         }
 
-        if self.store.damage_counts.is_empty() {
+        if self.store.failed_replicas.is_empty() {
             return Ok(());
         }
         self.wait_until(REBUILT, |this| {
-            let damaged = Vec::from_iter(this.store.damage_counts.keys().copied());
+            let damaged = Vec::from_iter(this.store.failed_replicas.clone());
             Ok(!damaged.into_iter().any(|(broker, id)| this.is_rebuild_due(broker, id)))
-        })?;
-
-        for broker in self.brokers() {
-            self.salvage_damaged_logs(broker);
-        }
-        Ok(())
+        })
     }
 
     fn is_rebuild_due(&mut self, broker: NodeId, id: PartitionId) -> bool {
@@ -137,25 +118,5 @@ impl DataSimulation<Store> {
         let is_offline =
             process.and_then(|own| own.replicas.with_replica(id, |replica| is_offline(replica)));
         is_offline != Some(false) && !has_failed_directory
-    }
-
-    /// Does what the node's error asks of an operator whose partition has no leader.
-    fn salvage_damaged_logs(&mut self, broker: NodeId) {
-        for mark in self.damage_marks(broker) {
-            self.nodes.note(Some(broker), || format!("an operator salvages {}", mark.display()));
-            self.nodes.kill(broker);
-            replace_file(&self.brokers[&broker].files, &mark.with_extension("salvage"), &[])
-                .expect("the faults of the disk have ended");
-        }
-    }
-
-    /// The files by which a simulated damage outlasts its process.
-    pub(super) fn damage_marks(&self, broker: NodeId) -> Vec<PathBuf> {
-        let damaged = self.store.damage_counts.keys().filter(|(holder, _)| *holder == broker);
-        let directories = &self.nodes.cluster.spec.storages[&broker].directories;
-        let paths = damaged.flat_map(|(_, id)| {
-            directories.iter().map(move |(_, path)| path.join(format!("{id}.damaged")))
-        });
-        paths.filter(|path| self.brokers[&broker].files.exists(path)).collect()
     }
 }

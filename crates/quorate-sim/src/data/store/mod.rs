@@ -10,14 +10,16 @@
 //! | [`connections`] | carries the frames between the nodes |
 //! | [`writes`], [`reads`] | send the requests, and check the responses |
 //! | [`faults`] | the faults that only a store meets |
+//! | [`disk_faults`] | damages and restores disks, and checks that the partitions return |
 
 mod connections;
+pub(super) mod disk_faults;
 mod driver;
 mod faults;
 mod reads;
 mod writes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,7 +65,8 @@ pub fn run_store_with_disaster(
 
 fn run_seed(seed: u64, options: RunOptions, disaster: Option<Disaster>) -> RunReport<DataStats> {
     let run = Run { seed, options };
-    let mut simulation = new_simulation::<Store>(run, ControllerConfig::default(), None, disaster);
+    let mut simulation =
+        new_simulation::<Store>(run, ControllerConfig::default(), None, disaster, true);
     simulation.store_cast = Some(|simulation| simulation);
     simulation.nodes.cluster.spec.storages.values_mut().for_each(StoreStorage::configure);
 
@@ -134,8 +137,10 @@ pub(super) struct StoreState {
     connections: BTreeMap<u64, Connection>,
     writes: BTreeMap<(PartitionId, i64, i32), WriteHistory>,
     commits: BTreeMap<PartitionId, Commits>,
-    /// How often the simulator has damaged each replica.
-    damage_counts: BTreeMap<(NodeId, PartitionId), u32>,
+    /// The replicas that the simulator has failed.
+    failed_replicas: BTreeSet<(NodeId, PartitionId)>,
+    /// The brokers whose files are damaged, and may not be mended yet.
+    pub(super) damaged_disks: BTreeSet<NodeId>,
     /// How far any process has synced each log. A process after a crash knows less.
     synced_ends: BTreeMap<(NodeId, PartitionId), Offset>,
     last_number: u64,

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 
 use quorate_kafka_node::events::KafkaEvent;
+use quorate_metadata::__private::watermarks::changes_only_generations;
 use quorate_metadata::{ConfigKind, ConfigResource, Delta, ImageSection, MetadataImage};
 use quorate_node::events::NodeEvent;
 use quorate_types::WallTime;
@@ -156,7 +157,7 @@ impl ChangeLog {
     /// Records the changes that have no event.
     fn record_delta(&mut self, delta: &Delta, now: WallTime) {
         let shows_names = self.shows_names;
-        for change in delta.configs() {
+        for change in delta.configs().filter(|change| !changes_only_generations(change)) {
             // The configuration of a topic also comes and goes with it.
             let resource = change.resource();
             let has_topic =

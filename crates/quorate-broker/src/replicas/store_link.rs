@@ -1,0 +1,135 @@
+//! What a store and its broker share about one directory, outside the jobs of the storage.
+//!
+//! A store reads the metadata when it opens or mends a log, and has news for the heartbeats at any
+//! time.
+
+use std::collections::BTreeMap;
+
+use quorate_metadata::__private::watermarks::{has_watermarks, stored_generations};
+use quorate_metadata::{MetadataImage, PartitionId};
+use quorate_protocol::extensions::{DamagedEntry, DirectoryGeneration, StoreReport};
+use quorate_types::{DirectoryId, LeaderEpoch, NodeId, Offset};
+
+use super::notifications::Notification;
+use super::{ReplicaDirectory, ReplicaStorageConfig};
+use crate::clean_shutdown::ClosedReplicas;
+
+#[derive(Debug, Default)]
+pub(super) struct SharedWithStore {
+    broker: NodeId,
+    image: MetadataImage,
+    pub closed: ClosedReplicas,
+    generation: Option<i64>,
+    damaged: BTreeMap<PartitionId, Offset>,
+}
+
+/// What the latest metadata says about a replica of this node.
+#[derive(Debug, Default)]
+pub struct ReplicaMetadata {
+    /// Whether the partition has further replicas.
+    pub has_others: bool,
+    /// Those among them whose release can supply entries for a damaged log.
+    pub suppliers: Vec<NodeId>,
+    /// Whether the replica is in the ISR or the ELR.
+    pub is_eligible: bool,
+    /// The leader epoch, if the replica is in the ELR and there is no leader.
+    pub eligible_in: Option<LeaderEpoch>,
+    /// Whether the replica was last known to be in another directory, or to have lost entries.
+    pub was_elsewhere: bool,
+    /// Whether the ISR has its minimum.
+    pub has_min_isr: bool,
+}
+
+/// The store's side of a [`ReplicaDirectory`].
+#[derive(Debug, Clone, Copy)]
+pub struct StoreLink<'a>(pub &'a ReplicaDirectory);
+
+impl StoreLink<'_> {
+    /// Takes the latest image of this broker.
+    pub fn set_image(self, broker: NodeId, image: &MetadataImage) {
+        let mut shared = self.0.shared_with_store();
+        shared.broker = broker;
+        shared.image = image.clone();
+    }
+
+    /// The default if the metadata lacks the replica.
+    pub fn replica(self, id: PartitionId) -> ReplicaMetadata {
+        let SharedWithStore { broker, ref image, .. } = *self.0.shared_with_store();
+        let Some(partition) = image.topics().partition(id).filter(|it| it.has_replica(broker))
+        else {
+            return ReplicaMetadata::default();
+        };
+
+        let others = partition.replicas.iter().copied().filter(|node| *node != broker);
+        let here = [self.0.id(), DirectoryId::UNASSIGNED, DirectoryId::MIGRATING];
+        let config =
+            ReplicaStorageConfig { hosts_store: true, ..ReplicaStorageConfig::new(vec![]) };
+        let min_isr = config.min_isr(image, broker, id.topic).min(partition.replicas.len());
+        ReplicaMetadata {
+            has_others: partition.replicas.len() > 1,
+            suppliers: others.filter(|node| has_watermarks(image, *node)).collect(),
+            is_eligible: partition.is_in_isr(broker) || partition.is_in_elr(broker),
+            eligible_in: (partition.leader.is_none() && partition.is_in_elr(broker))
+                .then_some(partition.leader_epoch),
+            was_elsewhere: partition.directory(broker).is_some_and(|named| !here.contains(&named)),
+            has_min_isr: partition.leader.is_some() && partition.isr.len() >= min_isr,
+        }
+    }
+
+    /// Where a log has ended at the last clean stop. Only the first call tells.
+    pub fn take_end_at_clean_stop(self, id: PartitionId) -> Option<Offset> {
+        Some(self.0.shared_with_store().closed.0.remove(&id)?.end)
+    }
+
+    /// The generation that the directory has reached at least, which is 0 for a new directory.
+    /// `None` if the node is not known to have stored watermarks.
+    pub fn stored_generation(self) -> Option<i64> {
+        let shared = self.0.shared_with_store();
+        let stored = stored_generations(&shared.image, shared.broker);
+        let own = stored.iter().find(|(directory, _)| *directory == self.0.id());
+        (!stored.is_empty()).then(|| own.map_or(0, |(_, generation)| *generation))
+    }
+
+    /// Reports a generation that is durable.
+    pub fn report_generation(self, generation: i64) {
+        self.0.shared_with_store().generation = Some(generation);
+    }
+
+    /// Reports the entry that no running replica can supply, or that there is none any more.
+    pub fn report_damage(self, id: PartitionId, offset: Option<Offset>) {
+        let damaged = &mut self.0.shared_with_store().damaged;
+        match offset {
+            Some(offset) => damaged.insert(id, offset),
+            None => damaged.remove(&id),
+        };
+    }
+
+    /// Makes the broker request a new description of the log, if an election needs one.
+    pub fn report_changed_log(self, id: PartitionId) {
+        self.0.notify(Notification::LogChanged(id));
+    }
+}
+
+/// The field of the next heartbeat.
+pub(super) fn store_report<'a>(
+    directories: impl Iterator<Item = &'a ReplicaDirectory>,
+) -> StoreReport {
+    let mut report = StoreReport::default();
+    for directory in directories.filter(|it| !it.has_failed()).take(StoreReport::MAX_ITEMS) {
+        let shared = directory.shared_with_store();
+        report.generations.extend(shared.generation.map(|generation| DirectoryGeneration {
+            directory_id: directory.id().0,
+            generation,
+            ..Default::default()
+        }));
+
+        let room = StoreReport::MAX_ITEMS - report.damaged.len();
+        report.damaged.extend(shared.damaged.iter().take(room).map(|(id, offset)| DamagedEntry {
+            topic_id: id.topic.0,
+            index: id.index,
+            offset: offset.0,
+            ..Default::default()
+        }));
+    }
+    report
+}

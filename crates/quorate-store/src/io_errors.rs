@@ -1,0 +1,36 @@
+//! Gives the errors of files the kind that says
+//! [what goes offline](quorate_broker::replicas::ReplicaLog#errors).
+
+use std::io;
+use std::path::Path;
+
+/// `ENFILE` and `EMFILE`, which have no `ErrorKind`.
+const TOO_MANY_OPEN_FILES: [i32; 2] = [23, 24];
+
+pub(crate) fn lacks_descriptor(error: &io::Error) -> bool {
+    error.raw_os_error().is_some_and(|code| TOO_MANY_OPEN_FILES.contains(&code))
+}
+
+/// Whether the error says that a log's bytes are wrong, missing or unreadable.
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidData
+}
+
+/// Also names the file.
+pub(crate) fn classify(path: &Path, error: io::Error) -> io::Error {
+    let kind = match error.kind() {
+        _ if lacks_descriptor(&error) => io::ErrorKind::ResourceBusy,
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => io::ErrorKind::ResourceBusy,
+        io::ErrorKind::NotFound => io::ErrorKind::InvalidData,
+        kind => kind,
+    };
+    io::Error::new(kind, format!("{}: {error}", path.display()))
+}
+
+/// Separates damage, as the inner error, from the errors of the disk and of the process.
+pub(crate) fn catch_damage<T>(result: io::Result<T>) -> io::Result<io::Result<T>> {
+    match result {
+        Err(error) if !is_damage(&error) => Err(error),
+        result => Ok(result),
+    }
+}

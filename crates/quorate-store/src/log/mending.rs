@@ -1,0 +1,194 @@
+//! Mends a log in place, with the entries of other replicas.
+//!
+//! A *hole* is an entry that the log cannot read. There are two kinds:
+//! - **A read finds a hole in an open log.** The log knows all its epochs and writers, so it stays
+//!   in use. Only the reads of that entry wait.
+//! - **The start finds a hole that hides the end of the log.** The log is only its readable prefix
+//!   until the [rest](super::recovery::Rest) is mended or cut.
+//!
+//! An entry is taken only if the epochs prove that it is the lost one. After a forced election,
+//! another entry can have its offset.
+
+use std::io;
+
+use quorate_broker::replicas::{LogEntry, LogPosition, ReplicaLog};
+use quorate_types::Offset;
+
+use super::scan::Scan;
+use super::{LogFile, MAX_SEGMENT_BYTES, SegmentLog};
+use crate::epochs::Epochs;
+use crate::io_errors::{catch_damage, is_damage};
+
+/// Each needs the memory of a history. Further ones are found again when these are mended.
+const MAX_DAMAGED_SEGMENTS: usize = 8;
+
+/// The entries that one replica supplies to another.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Supply {
+    /// The position before the entries.
+    pub start: LogPosition,
+    pub entries: Vec<LogEntry>,
+    /// The supplier's watermark, if its log agrees with it.
+    pub committed: Epochs,
+}
+
+impl Supply {
+    /// The entries that continue a scan up to `limit`, and are known to be those of `own`.
+    fn matching(&self, scan: &Scan, own: &Epochs, limit: Offset) -> &[LogEntry] {
+        if self.start != scan.end() {
+            return &[];
+        }
+
+        // One entry with a known epoch proves all earlier ones, and so does a common watermark.
+        let is_known = |entry: &&LogEntry| own.epoch_at(entry.offset) == Some(entry.epoch);
+        let mut end = self.entries.iter().rfind(is_known).map_or(Offset::ZERO, |entry| entry.end);
+        if own.agrees_with(&self.committed) == Some(true) {
+            end = end.max(own.end().offset.min(self.committed.end().offset));
+        }
+        &self.entries[..self.entries.partition_point(|entry| entry.end <= end.min(limit))]
+    }
+}
+
+impl SegmentLog {
+    /// Whether the log has a hole, or a segment that must be searched for one.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.rest.is_some() || !self.damaged.borrow().is_empty()
+    }
+
+    pub(crate) fn has_unsearched_damage(&self) -> bool {
+        self.damaged.borrow().values().any(Option::is_none)
+    }
+
+    /// Why the log is only a prefix, if it is.
+    pub(crate) fn cause_of_rest(&self) -> Option<&str> {
+        self.rest.as_ref().map(|rest| &*rest.cause)
+    }
+
+    /// The offsets of the entries that other replicas should supply.
+    pub(crate) fn holes(&self) -> Vec<Offset> {
+        let damaged = self.damaged.borrow();
+        let at_end = self.rest.as_ref().filter(|rest| rest.is_mendable).map(|_| self.end());
+        damaged.values().flatten().map(|scan| scan.end().offset).chain(at_end).collect()
+    }
+
+    /// Notes damage in a segment for [`find_holes`](Self::find_holes), and makes its error
+    /// temporary.
+    pub(super) fn note_damage(&self, number: u64, error: io::Error) -> io::Error {
+        if !is_damage(&error) {
+            return error;
+        }
+        let mut damaged = self.damaged.borrow_mut();
+        if damaged.len() < MAX_DAMAGED_SEGMENTS && !damaged.contains_key(&number) {
+            tracing::warn!("{error}; the log is mended from the other replicas");
+            damaged.insert(number, None);
+        }
+        io::ErrorKind::ResourceBusy.into()
+    }
+
+    /// Reads each damaged segment on up to its next hole. Headers are mended on the way.
+    pub(crate) fn find_holes(&mut self) -> io::Result<()> {
+        if self.rest.is_some() {
+            self.load(Some(self.tail.clone()))?;
+        }
+
+        for number in Vec::from_iter(self.damaged.get_mut().keys().copied()) {
+            let scan = self.damaged.get_mut().insert(number, None).flatten();
+            if let Some(scan) = self.find_hole(number, scan)? {
+                self.damaged.get_mut().insert(number, Some(scan));
+            } else {
+                tracing::info!("{} is whole", self.files.path(LogFile::Segment(number)).display());
+                self.damaged.get_mut().remove(&number);
+            }
+        }
+        Ok(())
+    }
+
+    fn find_hole(&mut self, number: u64, scan: Option<Scan>) -> io::Result<Option<Scan>> {
+        let begin = || Scan::at_or_before(&self.files, self.first_number(), number);
+        let mut scan = scan.map_or_else(begin, Ok)?;
+        while scan.number <= number {
+            let end = self.end_of_segment(scan.number);
+            if scan.read_until(&mut self.files, Some(end))?.is_some() {
+                return Ok(Some(scan));
+            }
+            if scan.number == self.tail.number {
+                break;
+            }
+            scan = scan.next_segment(&mut self.files)?;
+        }
+        Ok(None)
+    }
+
+    /// Writes the supplied entries into their hole. Returns whether any of them was the lost one.
+    pub(crate) fn mend(&mut self, supply: &Supply) -> io::Result<bool> {
+        // A mended file may be another one than the file that is open for appends.
+        self.sync()?;
+
+        let mut has_mended = false;
+        let scans = Vec::from_iter(self.damaged.get_mut().values().flatten().cloned());
+        for mut scan in scans {
+            let end = self.end_of_segment(scan.number);
+            let entries = supply.matching(&scan, &self.tail.history.epochs, end);
+            if !entries.is_empty() {
+                scan.write(&mut self.files, entries)?;
+                has_mended = true;
+            }
+        }
+
+        // Once all files of a long log are lost, nothing shows where its segments have ended.
+        let has_room = self.tail.bytes < 2 * MAX_SEGMENT_BYTES;
+        if let Some(rest) = self.rest.as_ref().filter(|rest| rest.is_mendable && has_room) {
+            let end = self.stored_end_of_segment(self.tail.number, rest.last)?;
+            let committed = &self.watermark.get().committed;
+            let entries = supply.matching(&self.tail, committed, end.unwrap_or(Offset(i64::MAX)));
+            if !entries.is_empty() {
+                self.tail.write(&mut self.files, entries)?;
+                has_mended = true;
+            }
+        }
+        Ok(has_mended)
+    }
+
+    /// About `max_bytes` of entries for another replica, which are none if this log never had or no
+    /// longer has `from`. The result is `None` if the log cannot tell because of its own damage.
+    pub(crate) fn supply(&self, from: Offset, max_bytes: usize) -> io::Result<Option<Supply>> {
+        if self.rest.is_some() && from >= self.end() {
+            return Ok(None);
+        }
+        if from < self.start().offset || from >= self.end() {
+            return Ok(Some(Supply::default()));
+        }
+
+        let is_consistent = self.rest.as_ref().is_none_or(|rest| rest.is_mendable);
+        let committed = is_consistent.then_some(&self.watermark.get().committed);
+        Ok(Some(Supply {
+            start: LogPosition { offset: from, last_epoch: self.epoch_at(from - 1) },
+            entries: self.read(from, max_bytes)?,
+            committed: committed.cloned().unwrap_or_default(),
+        }))
+    }
+
+    /// Reads about `max_bytes` from an offset on, to find damage. Returns where to continue, and
+    /// how many bytes were read.
+    pub(crate) fn scrub(&self, from: Offset, max_bytes: usize) -> io::Result<(Offset, usize)> {
+        let mut from = from.max(self.start().offset);
+        let mut bytes = 0;
+        while from < self.end() && bytes < max_bytes {
+            let segment = self.segment_of(from);
+            let mut entries = Vec::new();
+            let mut result = self.read_segment(segment, from, max_bytes - bytes, &mut entries);
+            if from == segment.start.offset {
+                result = result.and_then(|()| self.read_history_before(segment).map(drop));
+            }
+
+            bytes += entries.iter().map(|entry| 64 + entry.data.len()).sum::<usize>();
+            from = entries.last().map_or(from, |last| last.end);
+            if let Err(damage) = catch_damage(result)? {
+                // The search for the hole reads the rest of this segment.
+                self.note_damage(segment.number, damage);
+                return Ok((self.end_of_segment(segment.number), bytes));
+            }
+        }
+        Ok((from, bytes))
+    }
+}

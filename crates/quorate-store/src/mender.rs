@@ -1,0 +1,163 @@
+//! Asks the other replicas for the entries that a damaged log lacks, in any role.
+//!
+//! Any replica can supply an entry, also without a leader, so each entry needs only one good copy.
+//! A hole that nobody fills stays, and is reported to the controller. The replica gives up only if
+//! the partition must go on without the entry:
+//!
+//! | Case | A log that is only a prefix | Any other log |
+//! |---|---|---|
+//! | the leader has another entry, has none, or is of a release without mending | is cut | fails, and is rebuilt |
+//! | the replica leads | is cut, because an election has accepted that | fails if the entry is not committed |
+
+use std::io;
+use std::time::Duration;
+
+use quorate_broker::__private::store::{ReplicaAccess, StoreLink};
+use quorate_broker::replicas::{PartitionReplica, ReplicaLog};
+use quorate_types::{Backoff, MonoTime, NodeId, Offset};
+
+use crate::log::{SegmentLog, Supply};
+use crate::messages::{Body, Peer};
+use crate::round::Round;
+
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// A hole that stays for so long counts as one that no running replica can fill.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+const SUPPLY_BYTES: usize = 1 << 20;
+
+type Replica = PartitionReplica<SegmentLog>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Mender {
+    /// The requests of other replicas.
+    requests: Vec<(NodeId, Offset)>,
+    responses: Vec<(NodeId, Offset, Supply)>,
+    /// The search for the present holes, if there are any.
+    search: Option<Search>,
+}
+
+#[derive(Debug)]
+struct Search {
+    /// When the first hole has last changed.
+    since: (Option<Offset>, MonoTime),
+    retry_at: MonoTime,
+    backoff: Backoff,
+}
+
+impl Mender {
+    pub(crate) fn on_request(&mut self, from: NodeId, offset: Offset) {
+        self.requests.push((from, offset));
+    }
+
+    pub(crate) fn on_response(&mut self, from: NodeId, offset: Offset, supply: Supply) {
+        self.responses.push((from, offset, supply));
+    }
+
+    /// Responds for a replica that has failed or stopped.
+    pub(crate) fn stop(&mut self, replica: &Replica, round: &mut Round) {
+        for (from, offset) in std::mem::take(self).requests {
+            refuse_supply(from, offset, round);
+        }
+        StoreLink(replica.directory()).report_damage(round.partition, None);
+    }
+
+    /// `leader` is the node that this replica follows.
+    pub(crate) fn advance(
+        &mut self,
+        replica: &mut Replica,
+        leader: Option<NodeId>,
+        round: &mut Round,
+    ) {
+        let log = replica.log();
+        if !log.is_damaged() {
+            self.responses.clear();
+            if self.search.take().is_some() {
+                StoreLink(replica.directory()).report_damage(round.partition, None);
+            }
+        }
+
+        let retry_at = self.search.as_ref().map(|search| search.retry_at);
+        let is_due = log.is_damaged()
+            && (retry_at.is_none_or(|at| at <= round.now)
+                || !self.responses.is_empty()
+                || log.has_unsearched_damage());
+        if (is_due || !self.requests.is_empty()) && !round.is_in_job() {
+            return round.request_job();
+        }
+
+        for (from, offset) in std::mem::take(&mut self.requests) {
+            let supply = replica.call_log(|log| log.supply(offset, SUPPLY_BYTES));
+            round.send(Peer::Follower(from), Body::Supplied(offset, supply.ok().flatten()), true);
+        }
+        if is_due {
+            self.mend(replica, leader, round);
+        }
+        if let Some(search) = &self.search {
+            round.wake_at(search.retry_at);
+        }
+    }
+
+    fn mend(&mut self, replica: &mut Replica, leader: Option<NodeId>, round: &mut Round) {
+        let mut suppliers = StoreLink(replica.directory()).replica(round.partition).suppliers;
+        let mut is_in_vain = leader.is_some_and(|leader| !suppliers.contains(&leader));
+        for (from, offset, supply) in std::mem::take(&mut self.responses) {
+            if !replica.log().holes().contains(&offset) {
+                continue;
+            }
+            match replica.call_log(|log| log.mend(&supply)) {
+                // A long gap is copied from one supplier, until that one fails to respond.
+                Ok(true) => suppliers = vec![from],
+                Ok(false) => is_in_vain |= leader == Some(from),
+                Err(_) => {}
+            }
+        }
+
+        let earlier_holes = replica.log().holes();
+        let _ = replica.call_log(SegmentLog::find_holes);
+        let holes = replica.log().holes();
+        let first = holes.first().copied();
+        let search = self.search.get_or_insert_with(|| Search {
+            since: (first, round.now),
+            retry_at: round.now,
+            backoff: Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY),
+        });
+        if holes != earlier_holes {
+            is_in_vain &= earlier_holes.is_empty();
+            search.backoff.on_success();
+            search.retry_at = round.now;
+        }
+        if search.since.0 != first {
+            search.since = (first, round.now);
+        }
+
+        let is_lasting = round.now.since(search.since.1) >= PATIENCE;
+        let link = StoreLink(replica.directory());
+        link.report_damage(round.partition, first.filter(|_| is_lasting));
+        if search.retry_at <= round.now {
+            search.retry_at = round.now + search.backoff.next_delay();
+            for (&supplier, &hole) in
+                suppliers.iter().flat_map(|id| holes.iter().map(move |at| (id, at)))
+            {
+                round.send(Peer::Leader(supplier), Body::Supply(hole), true);
+            }
+        }
+
+        let is_prefix = replica.log().cause_of_rest().is_some();
+        let blocks_commits = is_lasting
+            && replica.leader_isr(None).is_ok()
+            && holes.iter().any(|hole| *hole >= replica.high_watermark());
+        if is_prefix && leader.is_some() && (is_in_vain || !holes.contains(&replica.log().end())) {
+            let _ = replica.call_log(SegmentLog::cut_rest);
+        } else if let Some(hole) = first.filter(|_| is_in_vain || blocks_commits) {
+            let text = format!("no replica supplies its damaged entry at offset {hole}");
+            replica.on_log_error(io::Error::new(io::ErrorKind::InvalidData, text));
+        }
+    }
+}
+
+pub(crate) fn refuse_supply(to: NodeId, offset: Offset, round: &mut Round) {
+    round.send(Peer::Follower(to), Body::Supplied(offset, None), false);
+}
