@@ -383,3 +383,36 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorate, severity: warning}
             exp_annotations: {summary: "Replicas that the repair cannot replace without an operator: 4."}
+
+  - name: the replicas of a store are sick
+    interval: 1m
+    input_series:
+      - {series: 'quorate_store_replica_offline{job="s", instance="a", partition="t-0"}', values: 1x70}
+      - {series: 'quorate_store_replica_damaged{job="s", instance="a", partition="t-0"}', values: 1x70}
+      - {series: 'quorate_store_replica_suspect{job="s", instance="a", partition="t-0"}', values: 1x70}
+      - {series: 'quorate_store_replica_lag{job="s", instance="a", partition="t-0"}', values: 5000x70}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: QuorateStoreReplicaOffline, exp_alerts: []}
+      - eval_time: 65m
+        alertname: QuorateStoreReplicaOffline
+        exp_alerts:
+          - exp_labels: {job: s, instance: a, severity: critical}
+            exp_annotations: {summary: "Replicas that have failed and are not being rebuilt at a: 1."}
+      - {eval_time: 4m, alertname: QuorateStoreEntryDamaged, exp_alerts: []}
+      - eval_time: 65m
+        alertname: QuorateStoreEntryDamaged
+        exp_alerts:
+          - exp_labels: {job: s, instance: a, severity: critical}
+            exp_annotations: {summary: "Replicas with an entry that no other replica supplies at a: 1."}
+      - {eval_time: 4m, alertname: QuorateStoreReplicaSuspect, exp_alerts: []}
+      - eval_time: 65m
+        alertname: QuorateStoreReplicaSuspect
+        exp_alerts:
+          - exp_labels: {job: s, instance: a, severity: warning}
+            exp_annotations: {summary: "Replicas that may have lost entries and do not catch up at a: 1."}
+      - {eval_time: 4m, alertname: QuorateStoreFollowerLagging, exp_alerts: []}
+      - eval_time: 65m
+        alertname: QuorateStoreFollowerLagging
+        exp_alerts:
+          - exp_labels: {job: s, instance: a, severity: warning}
+            exp_annotations: {summary: "Followers that stay more than one batch behind their leader at a: 1."}

@@ -315,3 +315,38 @@ groups:
           severity: warning
         annotations:
           summary: The router at {{ $labels.instance }} does not reach the controllers, and keeps its last routes.
+
+  # The metrics of `StoreConfig::with_http_server`, in whichever jobs scrape the nodes of your store.
+  - name: quorate-stores
+    rules:
+      - alert: QuorateStoreReplicaOffline
+        expr: count by (job, instance) (quorate_store_replica_offline == 1)
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Replicas that have failed and are not being rebuilt at {{ $labels.instance }}: {{ $value }}."
+
+      - alert: QuorateStoreEntryDamaged
+        expr: count by (job, instance) (quorate_store_replica_damaged == 1)
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Replicas with an entry that no other replica supplies at {{ $labels.instance }}: {{ $value }}."
+
+      - alert: QuorateStoreReplicaSuspect
+        expr: count by (job, instance) (quorate_store_replica_suspect == 1)
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "Replicas that may have lost entries and do not catch up at {{ $labels.instance }}: {{ $value }}."
+
+      - alert: QuorateStoreFollowerLagging
+        expr: count by (job, instance) (quorate_store_replica_lag > 4096)
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Followers that stay more than one batch behind their leader at {{ $labels.instance }}: {{ $value }}."

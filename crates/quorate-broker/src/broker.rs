@@ -431,10 +431,11 @@ impl Broker {
                 if let Some((shards, response)) = self.shards.as_mut().zip(response.as_ref()) {
                     shards.on_response(id, response);
                 }
-                if let Some(Response::BrokerHeartbeat(response)) = &response
-                    && self.replicas.log_reporter().on_response(id, response)
-                {
-                    self.lifecycle.schedule_request_immediately(now);
+                if let Some(Response::BrokerHeartbeat(response)) = &response {
+                    self.replicas.correct_clock(id, response);
+                    if self.replicas.log_reporter().on_response(id, response) {
+                        self.lifecycle.schedule_request_immediately(now);
+                    }
                 }
                 self.lifecycle.handle(now, LifecycleInput::Response { id, response })
             }
@@ -492,7 +493,7 @@ impl Broker {
                             None => {
                                 self.replicas.log_reporter().add_to_heartbeat(id, heartbeat);
                                 self.replicas.disk_reporter().add_to_heartbeat(now, heartbeat);
-                                self.replicas.add_store_report(heartbeat);
+                                self.replicas.add_store_report(now, id, heartbeat);
                             }
                         }
 

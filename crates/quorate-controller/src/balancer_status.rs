@@ -9,7 +9,7 @@ use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_placement::balancer::{Move, MoveReason};
 use quorate_types::{DiskSpace, MonoTime, NodeId, Offset};
 
-use crate::heartbeat::{ReportedDisk, ReportedDisks};
+use crate::heartbeat::{ReportedDisk, ReportedDisks, Sickness};
 
 /// The maximum number of moves that an event lists. Further moves are only counted.
 const MAX_EXAMPLES: usize = 8;
@@ -49,6 +49,8 @@ pub struct BalancerStatus {
     pub hung_brokers: Vec<NodeId>,
     /// The entries that a running node of a store cannot read, and that no replica can supply.
     pub damaged_entries: BTreeMap<(PartitionId, Offset), Vec<NodeId>>,
+    /// The running nodes of a store that are sick. A node appears once for each reason.
+    pub sick_nodes: Vec<(NodeId, Sickness)>,
 }
 
 impl BalancerStatus {
@@ -66,10 +68,11 @@ impl BalancerStatus {
 
         self.damaged_entries.clear();
         for id in running {
-            for entry in reports.damaged_entries(id) {
-                self.damaged_entries.entry(entry).or_default().push(id);
+            for (partition, offset) in reports.stores.get(id).iter().flat_map(|it| &it.damaged) {
+                self.damaged_entries.entry((*partition, *offset)).or_default().push(id);
             }
         }
+        self.sick_nodes = reports.stores.sick_nodes(image);
 
         let all = image.data_brokers().map(|broker| broker.id);
         self.hung_brokers = all.filter(|id| reports.is_hung(*id, now)).collect();

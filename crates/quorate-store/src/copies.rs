@@ -8,7 +8,8 @@ use quorate_types::Offset;
 
 use crate::messages::{Body, PeerMessage};
 
-/// The most fetches of copies that one leader has to serve at a time.
+/// The most fetches of copies that one leader has to serve at a time. A large response counts until
+/// it is synced.
 const MAX_COPIES: usize = 16;
 
 /// A partition's fetch, or its request for the hole at an offset.
@@ -45,6 +46,10 @@ impl CopyQueue {
 
     pub(crate) fn on_response(&mut self, partition: PartitionId, response: &Body) {
         self.sent.remove(&turn_of(partition, response));
+    }
+
+    pub(crate) fn on_stored(&mut self, partition: PartitionId) {
+        self.sent.remove(&(partition, None));
     }
 
     /// The next request in the order of the partitions, if it is its turn.

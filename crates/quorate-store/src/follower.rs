@@ -22,7 +22,7 @@ const MIN_RETRY_DELAY: Duration = Duration::from_millis(10);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A larger response is written in a job.
-const SMALL_RESPONSE_BYTES: usize = 256 << 10;
+pub(crate) const SMALL_RESPONSE_BYTES: usize = 256 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Follower {
@@ -71,8 +71,10 @@ impl Follower {
             self.apply_response(replica, response, history, round);
         }
 
-        // There is no request until the log is synced (rule 2 of the store).
+        // There is no request until the log is synced (rule 2 of the store). If the log then drops
+        // the entries for a lack of room, the same request is a new one.
         let Some((_, request)) = replica.fetch_request() else {
+            self.sent = None;
             return;
         };
         if self.sent == Some(request) {

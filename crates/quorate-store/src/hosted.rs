@@ -6,15 +6,16 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use quorate_broker::__private::store::{ReplicaAccess, follower_ends};
-use quorate_broker::replicas::{PartitionReplica, ReplicaLog};
+use quorate_broker::replicas::{PartitionReplica, ReplicaDirectory, ReplicaLog};
 use quorate_metadata::PartitionId;
-use quorate_types::{DirectoryId, NodeId, Offset};
+use quorate_types::{DirectoryId, LeaderEpoch, NodeId, Offset};
 
 use crate::log::{LogSizes, SegmentLog};
-use crate::replica::StoreReplica;
+use crate::replica::{NextRole, StoreReplica};
 use crate::round::Round;
 use crate::watermarks::{ScrubPosition, Watermarks};
 
@@ -52,7 +53,9 @@ pub(crate) struct HostedReplica {
     pub replica: Arc<Mutex<StoreReplica>>,
     pub directory: DirectoryId,
     pub sizes: Arc<LogSizes>,
-    pub followed: Option<NodeId>,
+    /// The leader and its epoch. This changes before the replica's role does.
+    pub followed: Option<(NodeId, LeaderEpoch)>,
+    pub next_role: NextRole,
 }
 
 impl HostedReplica {
@@ -91,8 +94,10 @@ impl HostedReplicas {
     /// The partitions whose replicas fetch from this leader.
     pub fn followers_of(&self, leader: NodeId) -> Vec<PartitionId> {
         let registry = self.0.lock();
-        let followers =
-            registry.replicas.iter().filter(|(_, hosted)| hosted.followed == Some(leader));
+        let followers = registry
+            .replicas
+            .iter()
+            .filter(|(_, hosted)| hosted.followed.is_some_and(|(id, _)| id == leader));
         followers.map(|(partition, _)| *partition).collect()
     }
 
@@ -105,15 +110,20 @@ impl HostedReplicas {
         Some(action(&mut self.get(partition)?.lock().replica))
     }
 
-    /// The progress of all open replicas. The call waits for their jobs.
-    pub fn progress(&self) -> Vec<ReplicaProgress> {
-        let progress = self.all().into_iter().map(|(partition, hosted)| {
-            let replica = &hosted.replica.lock().replica;
+    /// The progress of the open replicas. The call waits for their jobs, but omits a replica
+    /// that is still busy after `patience`, which each such replica halves.
+    pub fn progress(&self, mut patience: Duration) -> Vec<ReplicaProgress> {
+        let progress = self.all().into_iter().filter_map(|(partition, hosted)| {
+            let Some(locked) = hosted.replica.try_lock_for(patience) else {
+                patience /= 2;
+                return None;
+            };
+            let replica = &locked.replica;
             let start = replica.log().start().offset;
             let end = replica.log().end();
             let isr = replica.leader_isr(None).ok();
             let lag = |(id, own): (_, Option<Offset>)| (id, (end - own.unwrap_or(start)) as u64);
-            ReplicaProgress {
+            Some(ReplicaProgress {
                 partition,
                 is_leader: isr.is_some(),
                 is_offline: replica.is_offline(),
@@ -127,7 +137,7 @@ impl HostedReplicas {
                 follower_lags: isr
                     .map(|isr| follower_ends(&isr).into_iter().map(lag).collect())
                     .unwrap_or_default(),
-            }
+            })
         });
         progress.collect()
     }
@@ -152,6 +162,20 @@ impl HostedReplicas {
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Registry> {
         self.0.lock()
+    }
+
+    /// Whether the replica still follows this leader in this epoch, and so leads in no later one.
+    pub(crate) fn follows(
+        &self,
+        partition: PartitionId,
+        leader: NodeId,
+        epoch: LeaderEpoch,
+    ) -> bool {
+        self.lock().replicas.get(&partition).is_some_and(|it| it.followed == Some((leader, epoch)))
+    }
+
+    pub(crate) fn any_directory(&self) -> Option<ReplicaDirectory> {
+        Some(self.lock().watermarks.values().next()?.directory.clone())
     }
 
     pub(crate) fn sizes(&self) -> Vec<(PartitionId, u64)> {

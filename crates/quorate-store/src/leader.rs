@@ -12,27 +12,32 @@ use quorate_broker::__private::store::{ReplicaAccess, can_commit, do_logs_match}
 use quorate_broker::replicas::{
     FetchedData, PartitionReplica, ReplicaFetchRequest, ReplicaFetchResponse, ReplicaLog, SharedIsr,
 };
-use quorate_types::{ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset};
+use quorate_types::{ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, WallTime};
 
+use crate::callers::StoreCaller;
 use crate::log::SegmentLog;
-use crate::messages::{Body, Fetch, Peer};
+use crate::messages::{Body, Fetch, Peer, memory_of};
 use crate::requests::{MAX_ENTRY_BYTES, StoreError, StoreResponse, Token, WriteId};
-use crate::round::{Caller, POLL_INTERVAL, Round};
+use crate::round::{POLL_INTERVAL, Round};
 use crate::writers::encode_write;
 
 /// A batch is full once it has this size. Its last write can nearly double it.
 const BATCH_BYTES: usize = MAX_ENTRY_BYTES;
 pub(crate) const MAX_BATCH_WRITES: usize = 4096;
 
-/// The size of a response with old entries.
+/// The usual size of a response with old entries.
 const COPY_BYTES: usize = 1 << 20;
 
-/// How often a leader without requests looks whether it can commit its log.
-const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A follower syncs once for each response, so a copy outruns the writers only if a response may
+/// be larger than any batch. With its last entry, it still fits into a frame.
+const MAX_COPY_BYTES: usize = 10 << 20;
+
+/// How often a leader without requests looks at the replicas for which it waits.
+pub(crate) const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(crate) struct PendingWrite {
-    pub caller: Caller,
+    pub caller: StoreCaller,
     pub id: WriteId,
     pub data: Bytes,
 }
@@ -44,10 +49,13 @@ pub(crate) struct Leader {
     epoch_start: Offset,
     queued: VecDeque<PendingWrite>,
     /// The writes that are in the log, and wait for their commit.
-    appended: Vec<(Caller, Token)>,
+    appended: Vec<(StoreCaller, Token)>,
     fetches: BTreeMap<NodeId, Fetch>,
     /// When the followers learn a new high watermark, unless the next batch tells them first.
     announce_at: Option<MonoTime>,
+    /// The bytes that the log had appended at the last response to each follower.
+    bytes_at_response: BTreeMap<NodeId, usize>,
+    began_at: Option<WallTime>,
 }
 
 impl Leader {
@@ -60,6 +68,8 @@ impl Leader {
             appended: Vec::new(),
             fetches: BTreeMap::new(),
             announce_at: None,
+            bytes_at_response: BTreeMap::new(),
+            began_at: None,
         }
     }
 
@@ -88,11 +98,19 @@ impl Leader {
         }
     }
 
+    /// `is_disk_refusing` says whether the last sync has lacked space or a descriptor.
     pub(crate) fn advance(
         &mut self,
         replica: &mut PartitionReplica<SegmentLog>,
+        is_disk_refusing: bool,
         round: &mut Round,
     ) {
+        self.began_at.get_or_insert(round.wall);
+        if is_disk_refusing {
+            self.queued
+                .drain(..)
+                .for_each(|write| round.fail(&write.caller, StoreError::OutOfSpace));
+        }
         self.append_batch(replica, round);
         self.commit_earlier_epochs(replica, round);
         self.serve_fetches(replica, round);
@@ -102,7 +120,7 @@ impl Leader {
         debug_assert!(self.isr.high_watermark() <= synced_end, "an unsynced entry is committed");
         self.acknowledge_commits(round);
 
-        while self.queued.front().is_some_and(|write| !round.keep_waiting(write.caller)) {
+        while self.queued.front().is_some_and(|write| !round.keep_waiting(&write.caller)) {
             self.queued.pop_front();
         }
         if self.isr.high_watermark() < replica.log().end() {
@@ -114,10 +132,10 @@ impl Leader {
     pub(crate) fn stop(mut self, round: &mut Round) {
         self.acknowledge_commits(round);
         for (caller, _) in self.appended {
-            round.fail(caller, StoreError::LeaderChanged);
+            round.fail(&caller, StoreError::LeaderChanged);
         }
         for write in self.queued {
-            round.fail(write.caller, StoreError::NotLeader);
+            round.fail(&write.caller, StoreError::NotLeader);
         }
         for fetch in self.fetches.into_values() {
             refuse_fetch(fetch.request, ErrorCode::NotLeaderOrFollower, round);
@@ -126,15 +144,21 @@ impl Leader {
 
     /// Rules 5 and 6 of the store. Returns `false` if the write is refused or is a retry.
     fn needs_append(&mut self, log: &SegmentLog, write: &PendingWrite, round: &mut Round) -> bool {
-        match log.history().writers.find(write.id, round.wall) {
+        if write.caller.has_given_up() {
+            return round.keep_waiting(&write.caller);
+        }
+
+        let began_at = self.began_at.filter(|at| *at <= round.wall).unwrap_or(round.steady_since);
+        let steady_since = began_at.max(round.steady_since);
+        match log.history().writers.find(write.id, round.wall, steady_since) {
             Ok(None) => return true,
             Ok(Some(offset)) => {
                 assert!(offset < log.end(), "the log remembers a write that it has truncated");
                 let epoch = log.epoch_at(offset).unwrap_or(self.epoch);
                 let token = Token { partition: round.partition, offset, epoch };
-                self.appended.push((write.caller, token));
+                self.appended.push((write.caller.clone(), token));
             }
-            Err(error) => round.fail(write.caller, error),
+            Err(error) => round.fail(&write.caller, error),
         }
         false
     }
@@ -148,11 +172,14 @@ impl Leader {
                 ErrorCode::KafkaStorageError => StoreError::OutOfSpace,
                 error => StoreError::of_leader(error),
             };
-            return self.queued.drain(..).for_each(|write| round.fail(write.caller, error.clone()));
+            return self
+                .queued
+                .drain(..)
+                .for_each(|write| round.fail(&write.caller, error.clone()));
         }
 
         let has_batch = replica.log().end() > self.isr.high_watermark().max(self.epoch_start);
-        if has_batch {
+        if has_batch || round.is_backlogged {
             return;
         }
         if replica.log().is_segment_full() && !round.is_in_job() {
@@ -166,7 +193,7 @@ impl Leader {
                 assert_eq!(entries.len(), batch.len(), "each write has one entry");
                 let partition = round.partition;
                 let token = |offset| Token { partition, offset, epoch: self.epoch };
-                let waiters = batch.iter().zip(entries);
+                let waiters = batch.into_iter().zip(entries);
                 self.appended
                     .extend(waiters.map(|(write, entry)| (write.caller, token(entry.offset))));
             }
@@ -177,7 +204,7 @@ impl Leader {
                     ErrorCode::KafkaStorageError => StoreError::OutOfSpace,
                     error => StoreError::of_leader(error),
                 };
-                batch.iter().for_each(|write| round.fail(write.caller, error.clone()));
+                batch.iter().for_each(|write| round.fail(&write.caller, error.clone()));
             }
         }
     }
@@ -223,6 +250,7 @@ impl Leader {
 
     fn serve_fetches(&mut self, replica: &mut PartitionReplica<SegmentLog>, round: &mut Round) {
         let high_watermark = self.isr.high_watermark();
+        let appended_bytes = replica.log().appended_bytes();
         let is_announcing = self.announce_at.is_some_and(|at| at <= round.now);
 
         self.fetches.retain(|_, fetch| {
@@ -232,16 +260,19 @@ impl Leader {
                 return true;
             }
 
-            // This process has just appended the uncommitted entries, so the page cache has them.
             let offset = fetch.request.offset;
             let is_recent = offset >= high_watermark.max(self.epoch_start);
-            if !is_recent && offset != replica.log().end() && !round.is_in_job() {
+            let has_diverged = replica.log().epoch_at(offset - 1) != fetch.request.last_epoch;
+            if (has_diverged || !replica.log().has_in_memory(offset)) && !round.is_in_job() {
                 round.request_job();
                 return true;
             }
 
-            let max_bytes = if is_recent { 2 * BATCH_BYTES } else { COPY_BYTES };
-            let keeps_waiting = respond(replica, fetch.request, max_bytes, !is_recent, round);
+            // A copy gets twice what the writers have added since its last response.
+            let earlier = self.bytes_at_response.insert(fetch.request.follower, appended_bytes);
+            let added = appended_bytes.wrapping_sub(earlier.unwrap_or(appended_bytes));
+            let min_bytes = (!is_recent).then(|| added.saturating_mul(2).min(MAX_COPY_BYTES));
+            let keeps_waiting = respond(replica, fetch.request, min_bytes, round);
             *fetch = Fetch { high_watermark, needs_response: false, ..*fetch };
             keeps_waiting
         });
@@ -257,9 +288,9 @@ impl Leader {
 
     fn acknowledge_commits(&mut self, round: &mut Round) {
         let high_watermark = self.isr.high_watermark();
-        self.appended.retain(|&(caller, token)| {
+        self.appended.retain(|(caller, token)| {
             if token.offset < high_watermark {
-                round.respond(caller, Ok(StoreResponse::Written(token)));
+                round.respond(caller, Ok(StoreResponse::Written(*token)));
                 return false;
             }
             round.keep_waiting(caller)
@@ -267,15 +298,30 @@ impl Leader {
     }
 }
 
-/// Returns whether the response has only a high watermark, so that the fetch keeps waiting.
+/// `copy_bytes` is the least that a follower should get which lacks older entries than the last
+/// batch. Returns whether the response has only a high watermark, so that the fetch keeps waiting.
 fn respond(
     replica: &mut PartitionReplica<SegmentLog>,
     request: ReplicaFetchRequest,
-    max_bytes: usize,
-    is_copy: bool,
+    copy_bytes: Option<usize>,
     round: &mut Round,
 ) -> bool {
+    let max_bytes = copy_bytes.map_or(2 * BATCH_BYTES, |bytes| bytes.max(COPY_BYTES));
     let mut result = replica.read_fetch(request, max_bytes);
+
+    // A read ends with its segment, which may hold no more than one batch.
+    if let (Ok(FetchedData::Entries { entries, .. }), Some(wanted)) = (&mut result, copy_bytes) {
+        let mut missing = wanted.saturating_sub(memory_of(entries));
+        while let Some(end) = entries.last().map(|last| last.end)
+            && missing > 0
+            && end < replica.log().end()
+            && let Ok(more) = replica.call_log(|log| log.read(end, missing))
+        {
+            missing = missing.saturating_sub(memory_of(&more));
+            entries.extend(more);
+        }
+    }
+
     let mut history = Bytes::new();
     if matches!(result, Ok(FetchedData::Diverged { .. } | FetchedData::Trimmed { .. })) {
         match replica.call_log(|log| log.read_first_history()) {
@@ -287,7 +333,7 @@ fn respond(
     let response = ReplicaFetchResponse { request, result };
     let keeps_waiting = response.is_empty() && response.result.is_ok();
     let to = Peer::Follower(request.follower);
-    round.send(to, Body::Fetched(response, history), is_copy && !keeps_waiting);
+    round.send(to, Body::Fetched(response, history), copy_bytes.is_some() && !keeps_waiting);
     keeps_waiting
 }
 

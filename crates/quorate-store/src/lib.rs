@@ -11,6 +11,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | `node` | queues the inputs of each replica, and decides which replica runs next, and where |
+//! | `jobs` | runs what may wait for the disk, and limits how much of it runs at once |
 //! | `storage` | opens, measures and removes replicas for the broker |
 //! | `scrub` | reads all entries in the background, to find damage |
 //! | `hosted` | holds the open replicas for the modules above |
@@ -18,6 +19,7 @@
 //! | `leader`, `follower`, `reads` | serve the writes, fetches and reads of that partition |
 //! | `mender` | exchanges the entries that damaged logs lack |
 //! | `round` | collects what one turn of a replica produces |
+//! | `callers` | ends the requests whose time is up |
 //! | `messages` | the protocol between the nodes |
 //! | `log` | stores the entries, and knows their epochs and writers |
 //! | `watermarks` | stores how far each log is committed, so that a log notices a loss |
@@ -47,6 +49,8 @@
 //!    relies on a suspect. All other replicas prove what is committed, even after a crash.
 //! 10. **Damage is mended in place, and cuts nothing** unless the partition has gone on without
 //!     the entry.
+//! 11. **Only jobs touch files.** So a disk that hangs stops neither the timeouts nor the other
+//!     topics, and the broker, which watches the jobs, can hand the partitions over.
 //!
 //! # Example
 //!
@@ -58,14 +62,16 @@
 //!
 //! use quorate_metadata::PartitionId;
 //! use quorate_storage::vfs::MemVfs;
-//! use quorate_store::{Freshness, StoreError, StoreNode, StoreOutput, StoreRequest, StoreStorage};
+//! use quorate_store::{Freshness, StoreCaller, StoreError, StoreNode, StoreOutput};
+//! use quorate_store::{StoreRequest, StoreStorage};
 //! use quorate_types::{MonoTime, Offset, Rng, TopicId, WallTime};
 //!
 //! let storage = StoreStorage::new(Arc::new(MemVfs::new()));
 //! let mut node = StoreNode::new(storage.replicas().clone());
 //!
 //! let read = StoreRequest::Read { freshness: Freshness::Any, from: Offset(0), max_bytes: 100 };
-//! node.request(7, PartitionId::new(TopicId(Rng::new(1).uuid()), 0), read);
+//! let partition = PartitionId::new(TopicId(Rng::new(1).uuid()), 0);
+//! node.request(MonoTime::ZERO, StoreCaller::new(7), partition, read);
 //! node.drive(MonoTime::ZERO, WallTime(0));
 //!
 //! let Some(StoreOutput::Respond { request, result }) = node.poll() else { unreachable!() };
@@ -74,6 +80,7 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+mod callers;
 mod codec;
 mod copies;
 mod epochs;
@@ -81,6 +88,7 @@ mod follower;
 mod history;
 mod hosted;
 mod io_errors;
+mod jobs;
 mod leader;
 mod log;
 mod mender;
@@ -97,10 +105,12 @@ mod tests;
 mod watermarks;
 mod writers;
 
+pub use callers::StoreCaller;
 pub use hosted::{HostedReplicas, ReplicaProgress};
+pub use jobs::{MAX_JOBS, StoreJob, StoreJobResult};
 pub use log::{SegmentLog, is_log_file};
 pub use messages::{Hello, MAX_MESSAGE_BYTES, Peer, PeerMessage, PeerProtocolError};
-pub use node::{StoreJob, StoreJobResult, StoreNode, StoreOutput};
+pub use node::{StoreNode, StoreOutput};
 pub use requests::{
     Entry, Freshness, MAX_ENTRY_BYTES, StoreError, StoreRequest, StoreResponse, Token, WriteId,
 };

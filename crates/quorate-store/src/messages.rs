@@ -153,7 +153,7 @@ pub(crate) fn entry_bytes(response: &ReplicaFetchResponse) -> usize {
     memory_of(entries)
 }
 
-fn memory_of(entries: &[LogEntry]) -> usize {
+pub(crate) fn memory_of(entries: &[LogEntry]) -> usize {
     entries.iter().map(|entry| OVERHEAD_BYTES / 2 + entry.data.len()).sum()
 }
 

@@ -1,31 +1,38 @@
 //! Schedules the replicas of a node.
 //!
 //! A replica runs a [round](Round) on the driver's thread when it has inputs or its timer is due.
-//! Such a round only touches the page cache. Whatever may wait for the disk is a job: a sync runs
-//! beside the replica, and any other job runs the replica's round itself, while its inputs wait. So
-//! a slow disk operation delays only its own partition. The flushes of the watermarks and the
-//! steps of the scrub are jobs too.
+//! Such a round touches no file. Whatever may wait for the disk is a job: a sync runs beside the
+//! replica, and any other job runs the replica's round itself, while its inputs wait. So a slow
+//! disk operation delays only its own partition. The flushes of the watermarks and the steps of the
+//! scrub are jobs too.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::io;
-use std::sync::Arc;
+use std::time::Duration;
 
-use parking_lot::Mutex;
+use quorate_broker::__private::store::{AgreedClock, StoreLink, StoreWork, WatchedWork};
 use quorate_metadata::PartitionId;
 use quorate_types::{DirectoryId, MonoTime, NodeId, WallTime};
 
+use crate::callers::{Callers, StoreCaller};
 use crate::copies::CopyQueue;
+use crate::follower::SMALL_RESPONSE_BYTES;
 use crate::hosted::HostedReplicas;
-use crate::log::{FinishedSync, LogSync};
+use crate::jobs::{Job, JobQueue, JobResult, StoreJob, StoreJobResult};
 use crate::messages::{Body, Peer, PeerMessage, PeerProtocolError};
-use crate::replica::{Input, StoreReplica};
+use crate::replica::Input;
 use crate::requests::{StoreError, StoreRequest, StoreResponse};
 use crate::round::{POLL_INTERVAL, Round};
-use crate::scrub::{FinishedStep, Scrub, ScrubStep};
-use crate::watermarks::{FLUSH_INTERVAL, Watermarks};
+use crate::scrub::Scrub;
+use crate::watermarks::FLUSH_INTERVAL;
 
-/// Each job keeps a file open. At this number, further replicas wait.
-const MAX_JOBS: usize = 256;
+/// How often an idle node reads its clock, and shows the broker that its thread runs.
+const PULSE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A node that only serves reads would otherwise judge its followers by one old sync.
+const SYNC_TIME_LIFETIME: Duration = Duration::from_secs(30);
+
+/// The small corrections of a clock are no jumps.
+const MAX_CLOCK_STEP_MS: i64 = 1000;
 
 /// The memory of the messages that wait for their replicas. Peers send only what was requested, so
 /// the limit is reached only by a faulty peer or a disk that hangs.
@@ -36,7 +43,7 @@ const MAX_QUEUED_BYTES: usize = 256 << 20;
 pub enum StoreOutput {
     /// Complete a request.
     Respond {
-        /// The number that was passed to [`StoreNode::request`].
+        /// The number of its [`StoreCaller`].
         request: u64,
         /// Its result.
         result: Result<StoreResponse, StoreError>,
@@ -54,53 +61,6 @@ pub enum StoreOutput {
     Run(StoreJob),
 }
 
-/// Work that may wait for the disk.
-#[derive(Debug)]
-pub struct StoreJob(Job);
-
-#[derive(Debug)]
-enum Job {
-    Sync(PartitionId, LogSync),
-    Round(Arc<Mutex<StoreReplica>>, Vec<Input>, Round),
-    Flush(Arc<Watermarks>),
-    Scrub(ScrubStep),
-}
-
-/// The result of a [`StoreJob`].
-#[derive(Debug)]
-pub struct StoreJobResult(JobResult);
-
-#[derive(Debug)]
-enum JobResult {
-    Sync(PartitionId, io::Result<FinishedSync>),
-    Round(Round),
-    Flush(DirectoryId),
-    Scrub(FinishedStep),
-}
-
-impl StoreJob {
-    /// Whether the job only syncs a log.
-    pub fn is_sync(&self) -> bool {
-        matches!(self.0, Job::Sync(..))
-    }
-
-    /// Blocks until the work is done.
-    pub fn run(self) -> StoreJobResult {
-        StoreJobResult(match self.0 {
-            Job::Sync(partition, sync) => JobResult::Sync(partition, sync.run()),
-            Job::Round(replica, inputs, mut round) => {
-                replica.lock().run(inputs, &mut round);
-                JobResult::Round(round)
-            }
-            Job::Flush(file) => {
-                file.flush_if_possible();
-                JobResult::Flush(file.directory.id())
-            }
-            Job::Scrub(step) => JobResult::Scrub(step.run()),
-        })
-    }
-}
-
 /// The state of a replica that is not at rest.
 #[derive(Debug, Default)]
 struct Slot {
@@ -108,6 +68,7 @@ struct Slot {
     is_ready: bool,
     is_in_job: bool,
     needs_job: bool,
+    read_time: Duration,
     timer: Option<MonoTime>,
 }
 
@@ -118,15 +79,28 @@ pub struct StoreNode {
     replicas: HostedReplicas,
     slots: BTreeMap<PartitionId, Slot>,
     ready: VecDeque<PartitionId>,
+    jobs: JobQueue,
+    /// How long the last sync has taken, and until when that says anything.
+    sync_time: (Duration, MonoTime),
+    callers: Callers,
     timers: BTreeSet<(MonoTime, PartitionId)>,
-    job_count: usize,
     queued_bytes: usize,
     copies: BTreeMap<NodeId, CopyQueue>,
+    /// The replicas that keep their turn at a leader until they have synced its large response.
+    storing: BTreeMap<PartitionId, NodeId>,
     /// The directories whose watermarks are being flushed.
     flushing: BTreeSet<DirectoryId>,
     /// The end of the pause after the last flush.
     next_flush: Option<MonoTime>,
     scrub: Scrub,
+    /// What the broker watches for hangs, and the node's clock, once the storage has a directory.
+    link: Option<(StoreWork, AgreedClock)>,
+    /// When the thread is to show again that it runs, and the work that ends only then.
+    pulse: Option<(MonoTime, WatchedWork)>,
+    /// The time of the last drive, and since when the wall clock has not jumped back.
+    now: MonoTime,
+    wall: WallTime,
+    steady_since: WallTime,
     outputs: VecDeque<StoreOutput>,
 }
 
@@ -137,20 +111,35 @@ impl StoreNode {
             replicas,
             slots: BTreeMap::new(),
             ready: VecDeque::new(),
+            jobs: JobQueue::default(),
+            sync_time: Default::default(),
+            callers: Callers::default(),
             timers: BTreeSet::new(),
-            job_count: 0,
             queued_bytes: 0,
             copies: BTreeMap::new(),
+            storing: BTreeMap::new(),
             flushing: BTreeSet::new(),
             next_flush: None,
             scrub: Scrub::default(),
+            link: None,
+            pulse: None,
+            now: MonoTime::ZERO,
+            wall: WallTime(0),
+            steady_since: WallTime(0),
             outputs: VecDeque::new(),
         }
     }
 
-    /// Queues a request. It receives exactly one response, with this number.
-    pub fn request(&mut self, number: u64, partition: PartitionId, request: StoreRequest) {
-        self.schedule(partition).inputs.push(Input::Request(number, request));
+    /// Queues a request. It receives exactly one response, within ten seconds.
+    pub fn request(
+        &mut self,
+        now: MonoTime,
+        caller: StoreCaller,
+        partition: PartitionId,
+        request: StoreRequest,
+    ) {
+        self.callers.add(now, partition, caller.clone());
+        self.schedule(partition).inputs.push(Input::Request(caller, request));
     }
 
     /// Queues a message.
@@ -171,10 +160,27 @@ impl StoreNode {
             return Err(PeerProtocolError::Overloaded);
         }
 
-        if let (Body::Fetched(..) | Body::Supplied(..), Some(copies)) =
-            (&body, self.copies.get_mut(&sender))
-        {
-            copies.on_response(partition, &body);
+        // The replica may be in a long job, and the leader's reads must not wait for that.
+        if let Body::Confirm(epoch, number) = body {
+            if self.replicas.follows(partition, sender, epoch) {
+                self.send(
+                    from,
+                    PeerMessage { partition, body: Body::Confirmed(epoch, number) },
+                    false,
+                );
+            }
+            return Ok(());
+        }
+
+        match (&body, self.copies.get_mut(&sender)) {
+            (Body::Fetched(..), Some(_)) if body.memory_bytes() >= SMALL_RESPONSE_BYTES => {
+                self.end_turn(partition);
+                self.storing.insert(partition, sender);
+            }
+            (Body::Fetched(..) | Body::Supplied(..), Some(copies)) => {
+                copies.on_response(partition, &body)
+            }
+            _ => {}
         }
         self.queued_bytes += body.memory_bytes();
         self.schedule(partition).inputs.push(Input::Message(sender, body));
@@ -195,10 +201,11 @@ impl StoreNode {
     }
 
     /// Takes the result of a job.
-    pub fn on_job_done(&mut self, result: StoreJobResult) {
-        self.job_count -= 1;
-        let partition = match result.0 {
+    pub fn on_job_done(&mut self, now: MonoTime, result: StoreJobResult) {
+        let duration = now.since(result.began);
+        let partition = match result.result {
             JobResult::Sync(partition, result) => {
+                self.sync_time = (duration, now + SYNC_TIME_LIFETIME);
                 self.slots.entry(partition).or_default().inputs.push(Input::Synced(result));
                 partition
             }
@@ -207,6 +214,7 @@ impl StoreNode {
                 let slot = self.slots.entry(partition).or_default();
                 assert!(slot.is_in_job, "{partition} has run in two jobs at once");
                 slot.is_in_job = false;
+                slot.read_time = if round.has_changed_segments { Duration::ZERO } else { duration };
                 self.finish_round(round);
                 partition
             }
@@ -221,17 +229,21 @@ impl StoreNode {
             }
         };
 
-        // After a sync the replica may close its file, so it must not wait behind other replicas.
+        self.jobs.on_done(partition.topic);
+
+        // A replica that has become ready during its job has lost its place in the queue.
         if let Some(slot) = self.slots.get_mut(&partition)
             && (slot.is_ready || !slot.inputs.is_empty())
         {
             slot.is_ready = true;
-            self.ready.push_front(partition);
+            self.ready.push_back(partition);
         }
     }
 
     /// Runs the replicas that have work. `now` comes from the broker's clock.
     pub fn drive(&mut self, now: MonoTime, wall: WallTime) {
+        self.set_time(now, wall);
+        self.expire_requests();
         for round in self.replicas.take_changes() {
             self.schedule(round.partition);
             self.emit(round);
@@ -243,10 +255,11 @@ impl StoreNode {
             self.schedule(partition).timer = None;
         }
 
-        while self.job_count < MAX_JOBS
-            && let Some(partition) = self.ready.pop_front()
-        {
-            self.run_replica(Round::new(partition, now, wall));
+        while let Some(partition) = self.ready.pop_front() {
+            self.run_replica(partition);
+        }
+        while let Some(job) = self.jobs.pop() {
+            self.start_job(job);
         }
 
         for (&leader, copies) in &mut self.copies {
@@ -260,6 +273,42 @@ impl StoreNode {
             self.start_job(Job::Scrub(step));
         }
         self.flush_watermarks(now);
+    }
+
+    fn set_time(&mut self, now: MonoTime, mut wall: WallTime) {
+        let directory = self.link.is_none().then(|| self.replicas.any_directory()).flatten();
+        let new_link = directory.as_ref().map(StoreLink);
+        if let Some(link) = new_link {
+            self.link = Some((link.work(), link.clock()));
+        }
+
+        if let Some((work, clock)) = &self.link {
+            wall = clock.correct(now, wall);
+            if self.pulse.as_ref().is_none_or(|(due, _)| *due <= now) {
+                self.pulse = Some((now + PULSE_INTERVAL, work.begin(now, None)));
+            }
+        }
+        new_link.into_iter().for_each(StoreLink::request_heartbeat);
+
+        if wall.0 < self.wall.0.saturating_sub(MAX_CLOCK_STEP_MS) {
+            self.steady_since = wall;
+        }
+        (self.now, self.wall) = (now, wall);
+    }
+
+    fn expire_requests(&mut self) {
+        let (numbers, partitions) = self.callers.expire(self.now);
+        for request in numbers {
+            let result = Err(StoreError::TimedOut);
+            self.outputs.push_back(StoreOutput::Respond { request, result });
+        }
+
+        // The driver admits further requests now, which would pile up behind a job that hangs.
+        for partition in partitions {
+            self.schedule(partition).inputs.retain(
+                |input| !matches!(input, Input::Request(caller, _) if caller.has_given_up()),
+            );
+        }
     }
 
     fn flush_watermarks(&mut self, now: MonoTime) {
@@ -285,7 +334,9 @@ impl StoreNode {
     /// The latest time for the next [`drive`](Self::drive).
     pub fn deadline(&self) -> Option<MonoTime> {
         let of_replicas = self.timers.first().map(|(at, _)| *at);
-        [of_replicas, self.next_flush, self.scrub.deadline()].into_iter().flatten().min()
+        let pulse = self.pulse.as_ref().map(|(due, _)| *due);
+        let of_node = [self.callers.deadline(), self.next_flush, self.scrub.deadline(), pulse];
+        of_node.into_iter().flatten().chain(of_replicas).min()
     }
 
     fn schedule(&mut self, partition: PartitionId) -> &mut Slot {
@@ -296,13 +347,24 @@ impl StoreNode {
         slot
     }
 
-    fn run_replica(&mut self, mut round: Round) {
-        let partition = round.partition;
+    fn new_round(&self, partition: PartitionId) -> Round {
+        let mut round = Round::new(partition, self.now, self.wall);
+        round.steady_since = self.steady_since;
+        round.is_backlogged = self.jobs.is_backlogged(partition.topic);
+        if self.now < self.sync_time.1 {
+            round.sync_time = self.sync_time.0;
+        }
+        round
+    }
+
+    fn run_replica(&mut self, partition: PartitionId) {
+        let mut round = self.new_round(partition);
         let slot = self.slots.get_mut(&partition).filter(|slot| slot.is_ready && !slot.is_in_job);
         let Some(slot) = slot else {
             return;
         };
         slot.is_ready = false;
+        round.read_time = std::mem::take(&mut slot.read_time);
         let inputs = std::mem::take(&mut slot.inputs);
         for input in &inputs {
             if let Input::Message(_, body) = input {
@@ -322,11 +384,15 @@ impl StoreNode {
             return self.finish_round(round);
         }
         slot.is_in_job = true;
-        self.start_job(Job::Round(replica.clone(), inputs, round.in_job()));
+        self.jobs.push(partition.topic, Job::Round(replica.clone(), inputs, round.in_job()), 0);
     }
 
     fn finish_round(&mut self, round: Round) {
         let Round { partition, needs_job, deadline, .. } = round;
+        let has_inputs = self.slots.get(&partition).is_some_and(|slot| !slot.inputs.is_empty());
+        if !needs_job && !round.has_unsynced && !has_inputs {
+            self.end_turn(partition);
+        }
         self.emit(round);
         if needs_job {
             self.schedule(partition);
@@ -350,9 +416,18 @@ impl StoreNode {
         }
     }
 
+    fn end_turn(&mut self, partition: PartitionId) {
+        let leader = self.storing.remove(&partition);
+        if let Some(copies) = leader.and_then(|leader| self.copies.get_mut(&leader)) {
+            copies.on_stored(partition);
+        }
+    }
+
     fn start_job(&mut self, job: Job) {
-        self.job_count += 1;
-        self.outputs.push_back(StoreOutput::Run(StoreJob(job)));
+        let topic = job.partition().map(|partition| partition.topic);
+        let work = self.link.as_ref().map(|(work, _)| work.clone()).unwrap_or_default();
+        let watched = work.begin(self.now, topic);
+        self.outputs.push_back(StoreOutput::Run(StoreJob { job, began: self.now, watched }));
     }
 
     fn emit(&mut self, round: Round) {
@@ -360,10 +435,13 @@ impl StoreNode {
             self.send(to, message, is_copy);
         }
         if let Some(sync) = round.sync {
-            self.start_job(Job::Sync(round.partition, sync));
+            let bytes = sync.unwritten_bytes();
+            self.jobs.push(round.partition.topic, Job::Sync(round.partition, sync), bytes);
         }
         for (request, result) in round.responses {
-            self.outputs.push_back(StoreOutput::Respond { request, result });
+            if self.callers.remove(request) {
+                self.outputs.push_back(StoreOutput::Respond { request, result });
+            }
         }
     }
 

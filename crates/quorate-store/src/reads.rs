@@ -1,27 +1,38 @@
 //! The reads of one replica, from their arrival to their response.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_broker::__private::store::ReplicaAccess;
 use quorate_broker::replicas::{PartitionReplica, ReplicaLog, UnconfirmedRead};
 use quorate_metadata::PartitionId;
-use quorate_types::Offset;
+use quorate_types::{MonoTime, Offset};
 
+use crate::callers::StoreCaller;
+use crate::leader::IDLE_POLL_INTERVAL;
 use crate::log::SegmentLog;
 use crate::messages::{Body, Peer};
 use crate::requests::{Entry, Freshness, StoreError, StoreResponse, Token};
-use crate::round::{Caller, Round};
+use crate::round::Round;
 use crate::writers::user_data;
 
 /// A read returns about this much at most, and a job reads about this much before writes go on.
 const MAX_READ_BYTES: usize = 4 << 20;
 
+/// Each read may wait for the disk, and the partition's writes wait for the job. So a job has only
+/// a few reads, unless the previous job was so quick that the page cache must have served it.
+const READS_PER_JOB: usize = 8;
+const CACHED_READS_PER_JOB: usize = 32;
+const MAX_CACHED_JOB_TIME: Duration = Duration::from_millis(2);
+
+const MENDING_DELAY: Duration = Duration::from_millis(50);
+
 type Replica = PartitionReplica<SegmentLog>;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub(crate) struct PendingRead {
-    pub caller: Caller,
+    pub caller: StoreCaller,
     pub freshness: Freshness,
     pub from: Offset,
     pub max_bytes: usize,
@@ -31,8 +42,13 @@ pub(crate) struct PendingRead {
 pub(crate) struct Reads {
     /// The reads that wait for a confirmation of the leadership (rule 4 of the store).
     unconfirmed: VecDeque<(UnconfirmedRead, PendingRead)>,
-    /// The reads that need no confirmation, or have it.
+    /// The reads that need no confirmation, or have it. They may wait for a commit.
     ready: Vec<PendingRead>,
+    /// The reads that wait only for their turn in a job.
+    due: VecDeque<PendingRead>,
+    /// The reads that have met a damaged entry, and when they try again.
+    blocked: Vec<PendingRead>,
+    retry_at: MonoTime,
 }
 
 impl Reads {
@@ -53,78 +69,116 @@ impl Reads {
 
         match replica.begin_read() {
             Ok(begun) => self.unconfirmed.push_back((begun, read)),
-            Err(error) => round.fail(read.caller, StoreError::of_leader(error)),
+            Err(error) => round.fail(&read.caller, StoreError::of_leader(error)),
         }
     }
 
     pub(crate) fn refuse_unconfirmed(&mut self, round: &mut Round) {
         for (_, read) in self.unconfirmed.drain(..) {
-            round.fail(read.caller, StoreError::NotLeader);
+            round.fail(&read.caller, StoreError::NotLeader);
         }
     }
 
     pub(crate) fn refuse_all(&mut self, round: &mut Round) {
         self.refuse_unconfirmed(round);
-        for read in self.ready.drain(..) {
-            round.fail(read.caller, StoreError::NotLeader);
+        for read in self.ready.drain(..).chain(self.due.drain(..)).chain(self.blocked.drain(..)) {
+            round.fail(&read.caller, StoreError::NotLeader);
         }
     }
 
     /// Ends the wait of the reads that are confirmed, and sends the checks for the others.
     pub(crate) fn confirm(&mut self, replica: &mut Replica, round: &mut Round) {
-        while let Some(&(begun, read)) = self.unconfirmed.front() {
+        while let Some((begun, read)) = self.unconfirmed.pop_front() {
             match replica.is_confirmed(begun) {
                 Ok(true) if read.freshness == Freshness::Latest => self.ready.push(read),
                 // The token's write was not in the log when the read arrived.
-                Ok(true) => round.fail(read.caller, StoreError::UnknownToken),
-                Ok(false) if round.keep_waiting(read.caller) => break,
+                Ok(true) => round.fail(&read.caller, StoreError::UnknownToken),
+                Ok(false) if round.keep_waiting(&read.caller) => {
+                    self.unconfirmed.push_front((begun, read));
+                    break;
+                }
                 Ok(false) => {}
-                Err(error) => round.fail(read.caller, StoreError::of_leader(error)),
+                Err(error) => round.fail(&read.caller, StoreError::of_leader(error)),
             }
-            self.unconfirmed.pop_front();
         }
 
-        if !self.unconfirmed.is_empty() {
+        // A check is repeated even after its reads have given up. Clients with a short time limit
+        // would otherwise never get a silent follower removed.
+        let is_waiting = replica.handle_stalls(round.now, round.sync_time, round.read_time);
+        if is_waiting || !self.unconfirmed.is_empty() {
             for (follower, check) in replica.take_leadership_checks(round.now) {
                 let body = Body::Confirm(check.leader_epoch, check.number);
                 round.send(Peer::Follower(follower), body, false);
             }
+            round.wake_at(round.now + IDLE_POLL_INTERVAL);
         }
     }
 
     pub(crate) fn serve(&mut self, replica: &mut Replica, round: &mut Round) {
-        let mut read_bytes = 0;
+        if self.retry_at <= round.now {
+            self.ready.append(&mut self.blocked);
+        } else if !self.blocked.is_empty() {
+            round.wake_at(self.retry_at);
+        }
         for read in std::mem::take(&mut self.ready) {
-            let is_fresh = match read.freshness {
-                Freshness::After(token) => has_committed(replica, token, round.partition),
-                Freshness::Latest | Freshness::Any => Ok(true),
-            };
-            let needs_disk = read.from < replica.high_watermark();
-
-            match is_fresh {
-                Err(error) => round.fail(read.caller, error),
-                Ok(false) if round.keep_waiting(read.caller) => self.ready.push(read),
-                Ok(false) => {}
-                Ok(true) if needs_disk && (read_bytes >= MAX_READ_BYTES || !round.is_in_job()) => {
-                    round.request_job();
-                    self.ready.push(read);
-                }
-                Ok(true) => {
-                    let entries = read_entries(replica, round.partition, read);
-                    let data = entries.iter().flatten().map(|entry| entry.data.len());
-                    read_bytes += data.sum::<usize>().max(4096);
-
-                    let awaits_mending = entries == Err(StoreError::Unavailable)
-                        && replica.log().is_damaged()
-                        && !replica.is_offline();
-                    if !awaits_mending {
-                        round.respond(read.caller, entries.map(StoreResponse::Entries));
-                    } else if round.keep_waiting(read.caller) {
-                        self.ready.push(read);
-                    }
-                }
+            match is_fresh(replica, &read, round.partition) {
+                Ok(true) if read.from < replica.high_watermark() => self.due.push_back(read),
+                _ => _ = self.respond(replica, read, round),
             }
         }
+
+        // The outputs of a job leave only at its end.
+        let may_read = round.is_in_job() && !round.advances_write();
+        let is_cached = !round.read_time.is_zero() && round.read_time < MAX_CACHED_JOB_TIME;
+        let max_count = if is_cached { CACHED_READS_PER_JOB } else { READS_PER_JOB };
+        let (mut count, mut bytes) = (0, 0);
+        while let Some(read) = self.due.pop_front() {
+            if read.caller.has_given_up() {
+                round.fail(&read.caller, StoreError::TimedOut);
+            } else if may_read && count < max_count && bytes < MAX_READ_BYTES {
+                count += 1;
+                bytes += self.respond(replica, read, round);
+            } else {
+                self.due.push_front(read);
+                return round.request_job();
+            }
+        }
+    }
+
+    /// Responds, unless the read has to wait. Returns the bytes that were read.
+    fn respond(&mut self, replica: &mut Replica, read: PendingRead, round: &mut Round) -> usize {
+        // A truncation may have removed the token's write while the read has waited for its job.
+        let result = match is_fresh(replica, &read, round.partition) {
+            Ok(true) => Some(read_entries(replica, round.partition, &read)),
+            Ok(false) => None,
+            Err(error) => Some(Err(error)),
+        };
+
+        let can_be_mended = replica.log().is_damaged() && !replica.is_offline();
+        let result = match result {
+            Some(Err(StoreError::Unavailable)) if can_be_mended => {
+                if self.blocked.is_empty() {
+                    self.retry_at = round.now + MENDING_DELAY;
+                }
+                self.blocked.extend(Some(read).filter(|read| round.keep_waiting(&read.caller)));
+                return 0;
+            }
+            None => {
+                self.ready.extend(Some(read).filter(|read| round.keep_waiting(&read.caller)));
+                return 0;
+            }
+            Some(result) => result,
+        };
+        let bytes = result.iter().flatten().map(|entry| entry.data.len()).sum();
+        round.respond(&read.caller, result.map(StoreResponse::Entries));
+        bytes
+    }
+}
+
+fn is_fresh(replica: &Replica, read: &PendingRead, id: PartitionId) -> Result<bool, StoreError> {
+    match read.freshness {
+        Freshness::After(token) => has_committed(replica, token, id),
+        Freshness::Latest | Freshness::Any => Ok(true),
     }
 }
 
@@ -148,7 +202,7 @@ fn has_committed(replica: &Replica, token: Token, id: PartitionId) -> Result<boo
 fn read_entries(
     replica: &mut Replica,
     partition: PartitionId,
-    read: PendingRead,
+    read: &PendingRead,
 ) -> Result<Vec<Entry>, StoreError> {
     let max_bytes = read.max_bytes.min(MAX_READ_BYTES);
     let mut from = read.from.max(Offset::ZERO);

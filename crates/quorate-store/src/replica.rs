@@ -1,8 +1,10 @@
 //! One replica of a store: its role, its syncs, its watermark and its retention.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_broker::__private::store::{LogDescription, ReplicaAccess, StoreLink, describe_log};
 use quorate_broker::replicas::{
     AssignedReplica, LeadershipCheck, PartitionReplica, ReplicaLog, ReplicaRole,
@@ -10,11 +12,12 @@ use quorate_broker::replicas::{
 use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Offset};
 
+use crate::callers::StoreCaller;
 use crate::follower::Follower;
 use crate::leader::{Leader, MAX_BATCH_WRITES, PendingWrite, refuse_fetch};
 use crate::log::{FinishedSync, SegmentLog};
 use crate::mender::{Mender, refuse_supply};
-use crate::messages::{Body, Peer};
+use crate::messages::Body;
 use crate::reads::{PendingRead, Reads};
 use crate::requests::{StoreError, StoreRequest};
 use crate::round::{POLL_INTERVAL, Round};
@@ -27,9 +30,12 @@ const SYNC_RETRY_DELAY: Duration = Duration::from_millis(200);
 const TRIM_RETRY_DELAY: Duration = Duration::from_secs(1);
 const KEPT_FILES_CHECK_INTERVAL: Duration = Duration::from_hours(1);
 
+/// A role that the storage has left for the replica's next job, with the limit on its segments.
+pub(crate) type NextRole = Arc<Mutex<Option<(AssignedReplica, u64)>>>;
+
 #[derive(Debug)]
 pub(crate) enum Input {
-    Request(u64, StoreRequest),
+    Request(StoreCaller, StoreRequest),
     Message(NodeId, Body),
     /// The connection to the leader is new.
     Connected,
@@ -40,7 +46,7 @@ impl Input {
     /// Responds for a node that has no working replica of the partition.
     pub(crate) fn refuse(self, round: &mut Round) {
         match self {
-            Input::Request(id, _) => round.fail(round.new_caller(id), StoreError::NotLeader),
+            Input::Request(caller, _) => round.fail(&caller, StoreError::NotLeader),
             Input::Message(_, Body::Fetch(fetch)) => {
                 refuse_fetch(fetch.request, ErrorCode::NotLeaderOrFollower, round);
             }
@@ -63,10 +69,11 @@ enum Role {
 pub(crate) struct StoreReplica {
     pub replica: PartitionReplica<SegmentLog>,
     role: Role,
+    pub next_role: NextRole,
     reads: Reads,
     mender: Mender,
     is_syncing: bool,
-    /// When to repeat a sync for which the process has lacked a descriptor.
+    /// When to repeat a sync that has lacked a descriptor or space.
     sync_retry_at: Option<MonoTime>,
     /// What the broker has last learned of the log.
     described_trust: LogTrust,
@@ -81,6 +88,7 @@ impl StoreReplica {
             described_trust: replica.log().trust(),
             replica,
             role: Role::Idle,
+            next_role: NextRole::default(),
             reads: Reads::default(),
             mender: Mender::default(),
             is_syncing: false,
@@ -96,11 +104,14 @@ impl StoreReplica {
         segment_bytes: u64,
         round: &mut Round,
     ) {
+        if self.sync_retry_at.is_some() && !matches!(assigned.role, ReplicaRole::Leader(_)) {
+            self.sync_or_drop();
+        }
         self.update_trust(assigned);
         describe_log(assigned, || {
             // The winner of an election must not lose what it has reported.
             if assigned.role == ReplicaRole::Idle {
-                let _ = self.replica.call_log(SegmentLog::sync);
+                self.sync_or_drop();
             }
             self.describe_log()
         });
@@ -146,6 +157,18 @@ impl StoreReplica {
             }
         }
         self.described_trust = self.replica.log().trust();
+        let has_crashed = matches!(self.described_trust, LogTrust::Crashed | LogTrust::Mending);
+        StoreLink(&assigned.directory).report_crashed(assigned.partition, has_crashed);
+    }
+
+    /// Syncs the log of a replica that does not lead. The entries for which the disk has no room
+    /// are dropped, because they would block the fetches, the truncations and the stop.
+    pub(crate) fn sync_or_drop(&mut self) {
+        if self.replica.call_log(SegmentLog::sync).is_err()
+            && let Some(end) = self.replica.log().droppable_from()
+        {
+            let _ = self.replica.drop_unsynced(end);
+        }
     }
 
     pub(crate) fn describe_log(&self) -> LogDescription {
@@ -196,6 +219,8 @@ impl StoreReplica {
             return inputs.into_iter().for_each(|input| input.refuse(round));
         }
 
+        let segments = self.replica.log().segment_numbers();
+        self.take_next_role(round);
         for input in inputs {
             self.handle(input, round);
         }
@@ -205,7 +230,7 @@ impl StoreReplica {
         let is_whole = self.replica.log().cause_of_rest().is_none();
         match &mut self.role {
             Role::Leader(leader) => {
-                leader.advance(&mut self.replica, round);
+                leader.advance(&mut self.replica, self.sync_retry_at.is_some(), round);
                 self.reads.confirm(&mut self.replica, round);
             }
             Role::Follower(follower) if is_whole => follower.advance(&mut self.replica, round),
@@ -220,11 +245,24 @@ impl StoreReplica {
         self.expire_kept_files(round);
         self.store_watermark();
 
+        let log = self.replica.log();
+        round.has_changed_segments = log.segment_numbers() != segments;
+        round.has_unsynced = self.is_syncing;
+
         // The next round responds to those who wait, or looks at the damage that a read has met.
         if self.replica.is_offline() {
             round.request_job();
         } else if self.replica.log().has_unsearched_damage() {
             round.wake_at(round.now + POLL_INTERVAL);
+        }
+    }
+
+    fn take_next_role(&mut self, round: &mut Round) {
+        let next = self.next_role.lock().take_if(|_| round.is_in_job());
+        if let Some((assigned, segment_bytes)) = next {
+            self.assign(&assigned, segment_bytes, round);
+        } else if self.next_role.lock().is_some() {
+            round.request_job();
         }
     }
 
@@ -290,6 +328,7 @@ impl StoreReplica {
         match (input, &mut self.role) {
             (Input::Synced(result), _) => {
                 self.is_syncing = false;
+                self.sync_retry_at = None;
                 let result =
                     self.replica.complete_sync(|log| result.map(|sync| log.complete_sync(sync)));
                 if result.is_err() {
@@ -297,12 +336,10 @@ impl StoreReplica {
                 }
             }
 
-            (Input::Request(request, StoreRequest::Write(id, data)), Role::Leader(leader)) => {
-                let caller = round.new_caller(request);
+            (Input::Request(caller, StoreRequest::Write(id, data)), Role::Leader(leader)) => {
                 leader.on_write(self.replica.log(), PendingWrite { caller, id, data }, round);
             }
-            (Input::Request(request, StoreRequest::Read { freshness, from, max_bytes }), _) => {
-                let caller = round.new_caller(request);
+            (Input::Request(caller, StoreRequest::Read { freshness, from, max_bytes }), _) => {
                 let read = PendingRead { caller, freshness, from, max_bytes };
                 self.reads.add(&mut self.replica, read, round);
             }
@@ -325,11 +362,6 @@ impl StoreReplica {
             {
                 follower.on_response(response, history);
             }
-            (Input::Message(from, Body::Confirm(epoch, number)), Role::Follower(follower))
-                if from == follower.leader.id && self.replica.confirms(check(epoch, number)) =>
-            {
-                round.send(Peer::Leader(from), Body::Confirmed(epoch, number), false);
-            }
 
             (input, _) => input.refuse(round),
         }
@@ -337,44 +369,32 @@ impl StoreReplica {
 
     fn begin_sync(&mut self, round: &mut Round) {
         let log = self.replica.log();
-        if self.is_syncing || log.synced_end() == Some(log.end()) {
+        let is_synced = log.synced_end() == Some(log.end());
+        self.sync_retry_at.take_if(|_| is_synced);
+        if self.is_syncing || is_synced {
             return;
         }
 
-        if let Some(at) = self.sync_retry_at {
-            return self.retry_sync(at, round);
-        }
-
-        match self.replica.call_log(SegmentLog::begin_sync) {
-            Ok(Some(sync)) => {
-                self.is_syncing = true;
-                round.sync = Some(sync);
-            }
-            Ok(None) | Err(_) => self.delay_sync(round),
-        }
-    }
-
-    /// The process may lack a descriptor. Any other error has taken the replica offline.
-    fn delay_sync(&mut self, round: &mut Round) {
-        self.replica.log_mut().close_if_synced();
-        self.sync_retry_at = Some(round.now + SYNC_RETRY_DELAY);
-        round.wake_at(round.now + SYNC_RETRY_DELAY);
-    }
-
-    /// The whole retry runs in one job, so it holds no descriptor while it waits for a thread.
-    fn retry_sync(&mut self, at: MonoTime, round: &mut Round) {
-        if round.now < at {
+        if let Some(at) = self.sync_retry_at.filter(|at| round.now < *at) {
             return round.wake_at(at);
         }
-        if !round.is_in_job() {
-            return round.request_job();
+        if self.sync_retry_at.is_some() && !matches!(self.role, Role::Leader(_)) {
+            if !round.is_in_job() {
+                return round.request_job();
+            }
+            self.sync_or_drop();
+            return self.delay_sync(round);
         }
 
-        self.sync_retry_at = None;
-        match self.replica.call_log(SegmentLog::sync) {
-            Ok(()) => round.wake_at(round.now),
-            Err(_) => self.delay_sync(round),
-        }
+        round.sync = self.replica.call_log(|log| Ok(log.begin_sync())).ok().flatten();
+        self.is_syncing = round.sync.is_some();
+    }
+
+    /// The process may lack a descriptor, or the disk space. Any other error has taken the replica
+    /// offline.
+    fn delay_sync(&mut self, round: &mut Round) {
+        self.sync_retry_at = Some(round.now + SYNC_RETRY_DELAY);
+        round.wake_at(round.now + SYNC_RETRY_DELAY);
     }
 
     fn apply_retention(&mut self, round: &mut Round) {

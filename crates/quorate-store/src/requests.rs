@@ -15,7 +15,7 @@ pub struct WriteId {
     pub writer: Uuid,
     /// Higher than in all earlier ids of this writer.
     pub sequence: u64,
-    /// When the id was made. It is not earlier than in the writer's earlier ids.
+    /// When the id was made.
     pub time: WallTime,
 }
 

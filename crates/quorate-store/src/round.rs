@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_metadata::PartitionId;
 use quorate_types::{MonoTime, WallTime};
 
+use crate::callers::StoreCaller;
 use crate::log::LogSync;
 use crate::messages::{Body, Peer, PeerMessage};
 use crate::requests::{StoreError, StoreResponse};
@@ -13,21 +14,19 @@ use crate::requests::{StoreError, StoreResponse};
 /// watermark, and nothing else tells the replica of that.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long a request may wait.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Who waits for a response.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Caller {
-    id: u64,
-    deadline: MonoTime,
-}
-
 #[derive(Debug)]
 pub(crate) struct Round {
     pub partition: PartitionId,
     pub now: MonoTime,
     pub wall: WallTime,
+    /// The time since which the wall clock has not jumped back.
+    pub steady_since: WallTime,
+    /// How long a sync takes on this node.
+    pub sync_time: Duration,
+    /// How long the previous round has taken, if it was a job that has only read.
+    pub read_time: Duration,
+    /// Whether too many entries of the topic wait for the disk.
+    pub is_backlogged: bool,
     is_in_job: bool,
 
     /// Each response, with the number of its request.
@@ -38,6 +37,10 @@ pub(crate) struct Round {
     pub sync: Option<LogSync>,
     /// Whether work is left that may wait for the disk.
     pub needs_job: bool,
+    /// Whether the round has begun or trimmed a segment, which takes several syncs.
+    pub has_changed_segments: bool,
+    /// Whether the replica has entries that it has not synced yet.
+    pub has_unsynced: bool,
     /// When the replica must run again without an input.
     pub deadline: Option<MonoTime>,
 }
@@ -48,11 +51,17 @@ impl Round {
             partition,
             now,
             wall,
+            steady_since: wall,
+            sync_time: Duration::ZERO,
+            read_time: Duration::ZERO,
+            is_backlogged: false,
             is_in_job: false,
             responses: Vec::new(),
             messages: Vec::new(),
             sync: None,
             needs_job: false,
+            has_changed_segments: false,
+            has_unsynced: false,
             deadline: None,
         }
     }
@@ -76,17 +85,19 @@ impl Round {
         self.needs_job = true;
     }
 
+    /// Whether a write waits for the outputs of this round.
+    pub(crate) fn advances_write(&self) -> bool {
+        let is_written = |(_, result): &(_, _)| matches!(result, Ok(StoreResponse::Written(_)));
+        self.sync.is_some() || self.responses.iter().any(is_written)
+    }
+
     pub(crate) fn wake_at(&mut self, at: MonoTime) {
         self.deadline = Some(self.deadline.map_or(at, |earlier| earlier.min(at)));
     }
 
-    pub(crate) fn new_caller(&self, id: u64) -> Caller {
-        Caller { id, deadline: self.now + REQUEST_TIMEOUT }
-    }
-
-    /// Returns whether the caller keeps waiting, or else responds with a timeout.
-    pub(crate) fn keep_waiting(&mut self, caller: Caller) -> bool {
-        if self.now >= caller.deadline {
+    /// Returns whether the caller keeps waiting, or else ends its request.
+    pub(crate) fn keep_waiting(&mut self, caller: &StoreCaller) -> bool {
+        if caller.has_given_up() {
             self.fail(caller, StoreError::TimedOut);
             return false;
         }
@@ -94,11 +105,15 @@ impl Round {
         true
     }
 
-    pub(crate) fn respond(&mut self, caller: Caller, result: Result<StoreResponse, StoreError>) {
-        self.responses.push((caller.id, result));
+    pub(crate) fn respond(
+        &mut self,
+        caller: &StoreCaller,
+        result: Result<StoreResponse, StoreError>,
+    ) {
+        self.responses.push((caller.number(), result));
     }
 
-    pub(crate) fn fail(&mut self, caller: Caller, error: StoreError) {
+    pub(crate) fn fail(&mut self, caller: &StoreCaller, error: StoreError) {
         self.respond(caller, Err(error));
     }
 

@@ -40,7 +40,7 @@ pub(crate) struct Scrub {
 #[derive(Debug)]
 pub(crate) struct ScrubStep {
     replica: Arc<Mutex<StoreReplica>>,
-    position: ScrubPosition,
+    pub position: ScrubPosition,
 }
 
 #[derive(Debug)]

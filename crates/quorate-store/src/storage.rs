@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_broker::__private::store::{ReplicaAccess, StoreLink, host_store};
+use quorate_broker::__private::store::{ReplicaAccess, StoreLink, host_store, needs_description};
 use quorate_broker::replicas::{
     AssignedReplica, DirectoryUsage, PartitionReplica, RemovalReason, ReplicaDirectory,
     ReplicaRole, ReplicaStorage, ReplicaStorageConfig,
@@ -28,6 +29,9 @@ const RESERVE_DIVISOR: u64 = 8;
 
 /// Listing a large directory at each measurement would be most of the work of an idle node.
 const MEASUREMENTS_PER_LISTING: u32 = 30;
+
+/// A round outside a job takes far less.
+const MAX_LOCK_WAIT: Duration = Duration::from_millis(10);
 
 /// The [`ReplicaStorage`] of a store.
 #[derive(Debug)]
@@ -132,8 +136,9 @@ impl StoreStorage {
 
         let sizes = log.sizes();
         let replica = StoreReplica::new(PartitionReplica::new(partition, directory, log));
+        let next_role = replica.next_role.clone();
         let replica = Arc::new(Mutex::new(replica));
-        Ok(HostedReplica { replica, directory: directory.id(), sizes, followed: None })
+        Ok(HostedReplica { replica, directory: directory.id(), sizes, followed: None, next_role })
     }
 
     /// Lets the replicas delete their kept files, where enough other copies are in sync.
@@ -218,13 +223,23 @@ impl ReplicaStorage for StoreStorage {
         let known = self.replicas.lock().replicas.get(&partition).cloned();
         let mut hosted = known.map_or_else(|| self.open(partition, &assigned.directory), Ok)?;
         hosted.followed = match &assigned.role {
-            ReplicaRole::Follower(leader) => Some(leader.id),
+            ReplicaRole::Follower(leader) => Some((leader.id, assigned.leader_epoch)),
             ReplicaRole::Leader(_) | ReplicaRole::Idle => None,
         };
 
-        let replica = hosted.replica.clone();
-        self.replicas.lock().replicas.insert(partition, hosted);
-        self.replicas.change(partition, &replica, |replica, round| {
+        self.replicas.lock().replicas.insert(partition, hosted.clone());
+
+        // A job that hangs must not keep the other replicas from their roles. The broker needs
+        // nothing back from a follower, so that role can wait for the replica's next job.
+        let can_wait = hosted.followed.is_some() && !needs_description(assigned);
+        if can_wait && hosted.replica.try_lock_for(MAX_LOCK_WAIT).is_none() {
+            *hosted.next_role.lock() = Some((assigned.clone(), self.max_segment_bytes));
+            self.replicas.wake(Round::without_time(partition));
+            return Ok(());
+        }
+
+        self.replicas.change(partition, &hosted.replica, |replica, round| {
+            *replica.next_role.lock() = None;
             replica.assign(assigned, self.max_segment_bytes, round);
         });
         Ok(())
@@ -246,6 +261,7 @@ impl ReplicaStorage for StoreStorage {
         if let Some(hosted) = hosted {
             self.replicas.change(partition, &hosted.replica, StoreReplica::stop);
             let replica = &mut hosted.replica.lock().replica;
+            StoreLink(directory).report_crashed(partition, false);
 
             // The broker removes a failed replica that it wants to rebuild.
             if reason == RemovalReason::Unknown
@@ -255,7 +271,7 @@ impl ReplicaStorage for StoreStorage {
                 self.found.insert((directory.id(), partition), kept.existing);
                 return Ok(());
             }
-            files = replica.log().files();
+            files = replica.log().abandon_files();
         }
 
         files.remove_all(reason == RemovalReason::Unknown)?;
@@ -273,6 +289,7 @@ impl ReplicaStorage for StoreStorage {
                 replica.stop(round);
 
                 // The failure of a replica makes the stop unclean anyway.
+                replica.sync_or_drop();
                 let _ = replica.replica.call_log(SegmentLog::write_summary);
                 if replica.replica.is_offline() { Ok(()) } else { replica.replica.close() }
             })?;
@@ -315,8 +332,11 @@ impl ReplicaStorage for StoreStorage {
 /// The broker unlocks its directories next, so no job may write to them any more.
 impl Drop for StoreStorage {
     fn drop(&mut self) {
+        // The next process may lead, so this one confirms no further reads.
+        self.replicas.lock().replicas.values_mut().for_each(|hosted| hosted.followed = None);
         for (partition, hosted) in self.replicas.all() {
             self.replicas.change(partition, &hosted.replica, StoreReplica::stop);
+            hosted.replica.lock().replica.log().abandon_files();
         }
         let watermarks = std::mem::take(&mut self.replicas.lock().watermarks);
         watermarks.values().for_each(|file| file.close());

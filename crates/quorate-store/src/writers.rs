@@ -11,6 +11,9 @@
 //! 4. An id from the future is refused, because once it is forgotten, rule 3 would refuse
 //!    everybody.
 //! 5. A full table refuses new writers.
+//! 6. If the clocks of most nodes were ahead, a forgotten id can lie in the future anyway. Rule 4
+//!    covers that id for now, so rule 3 refuses only the ids that may have been forgotten since.
+//!    When the clocks reach that id, new writers are refused for a minute.
 //!
 //! # The data of an entry
 //! The entry that commits earlier epochs has no bytes. A write has the byte 1, the writer (16
@@ -81,12 +84,25 @@ pub(crate) struct Writers {
 
 impl Writers {
     /// Returns the offset of the write with this id, or `None` if a leader may append it at `now`.
-    pub(crate) fn find(&self, id: WriteId, now: WallTime) -> Result<Option<Offset>, StoreError> {
+    /// Since `steady_since`, the leader has led and its clock has not jumped back.
+    pub(crate) fn find(
+        &self,
+        id: WriteId,
+        now: WallTime,
+        steady_since: WallTime,
+    ) -> Result<Option<Offset>, StoreError> {
+        // Rule 6. A steady clock forgets only what is idle, and an id can be a little ahead.
+        let forgotten_until = self.forgotten_until.map(|until| {
+            let is_in_future = until.0 > now.0.saturating_add(MAX_CLOCK_LEAD_MS);
+            let idle_until = WallTime(now.0.saturating_sub(MIN_IDLE_MS - MAX_CLOCK_LEAD_MS));
+            if is_in_future { steady_since.max(idle_until) } else { until }
+        });
+
         match self.last_writes.get(&id.writer) {
             Some(last) if id.sequence == last.id.sequence => return Ok(Some(last.offset)),
             Some(last) if id.sequence < last.id.sequence => return Err(StoreError::IdSuperseded),
             Some(_) => {}
-            None if Some(id.time) <= self.forgotten_until => return Err(StoreError::IdTooOld),
+            None if Some(id.time) <= forgotten_until => return Err(StoreError::IdTooOld),
             None if self.last_writes.len() >= MAX_WRITERS && self.oldest_idle(now).is_none() => {
                 return Err(StoreError::Overloaded);
             }

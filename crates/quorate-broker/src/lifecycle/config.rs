@@ -65,8 +65,8 @@ pub struct LifecycleConfig {
     pub registration_timeout: Duration,
     /// `log.dir.failure.timeout.ms`
     pub directory_failure_timeout: Duration,
-    /// The timeout of a controlled shutdown. For a worker, the timeout counts from the last
-    /// response to a heartbeat.
+    /// The timeout of a controlled shutdown. A broker that reaches no controller stops after one
+    /// session instead. For a worker, the timeout counts from the last response to a heartbeat.
     pub controlled_shutdown_timeout: Duration,
     /// The registration data of a worker, which quorate's own nodes set. `None` for a broker.
     pub worker: Option<WorkerRegistration>,

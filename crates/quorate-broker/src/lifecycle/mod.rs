@@ -83,6 +83,9 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_millis(2000);
 /// The time between heartbeats until the broker has caught up for the first time.
 const STARTING_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
 
+/// Kafka's default, because Kafka's controllers do not report their session timeout.
+const DEFAULT_SESSION_TIMEOUT: Duration = Duration::from_secs(9);
+
 /// A session spans at least this many heartbeat intervals, so that it survives a lost heartbeat.
 const MIN_HEARTBEATS_PER_SESSION: u32 = 3;
 
@@ -128,6 +131,8 @@ pub struct BrokerLifecycleManager {
     registration_deadline: Option<MonoTime>,
     /// The deadline of the controlled shutdown.
     shutdown_deadline: Option<MonoTime>,
+    /// When the controlled shutdown ends, unless a controller responds.
+    silence_deadline: Option<MonoTime>,
     request_timeout: Duration,
     /// The session timeout that a controller has last reported.
     session_timeout: Option<Duration>,
@@ -168,6 +173,7 @@ impl BrokerLifecycleManager {
             failed_directories: FailedDirectories::default(),
             registration_deadline: None,
             shutdown_deadline: None,
+            silence_deadline: None,
             request_timeout: REQUEST_TIMEOUT,
             session_timeout: None,
             schedule: RequestSchedule::default(),
@@ -248,6 +254,7 @@ impl BrokerLifecycleManager {
             next_request,
             self.registration_deadline,
             self.shutdown_deadline,
+            self.silence_deadline,
             self.failed_directories.deadline(),
         ]
         .into_iter()
@@ -321,9 +328,19 @@ impl BrokerLifecycleManager {
             state if state == BrokerState::Running || !self.is_fenced => {
                 self.set_state(BrokerState::PendingControlledShutdown);
                 self.shutdown_deadline = Some(now + self.config.controlled_shutdown_timeout);
+                self.restart_silence_timer(now);
                 self.schedule_request_immediately(now);
             }
             _ => self.stop(ShutdownReason::Requested),
+        }
+    }
+
+    /// After a session without a heartbeat, a controller that runs has fenced the broker anyway.
+    /// A worker's lease has its own limits.
+    fn restart_silence_timer(&mut self, now: MonoTime) {
+        if self.state == BrokerState::PendingControlledShutdown && !self.config.is_worker() {
+            let session = self.session_timeout.unwrap_or(DEFAULT_SESSION_TIMEOUT);
+            self.silence_deadline = Some(now + session);
         }
     }
 
@@ -434,6 +451,8 @@ impl BrokerLifecycleManager {
             self.session_timeout = Some(Duration::from_millis(session.timeout_ms.unsigned_abs()));
         }
 
+        self.restart_silence_timer(now);
+
         let next = match self.state {
             BrokerState::Starting if self.is_recovering && !response.is_caught_up => {
                 self.heartbeat_interval()
@@ -534,7 +553,11 @@ impl BrokerLifecycleManager {
 
         if self.registration_deadline.is_some_and(|deadline| deadline <= now) {
             self.stop(ShutdownReason::RegistrationTimedOut);
-        } else if self.shutdown_deadline.is_some_and(|deadline| deadline <= now) {
+        } else if [self.shutdown_deadline, self.silence_deadline]
+            .into_iter()
+            .flatten()
+            .any(|at| at <= now)
+        {
             self.stop(ShutdownReason::ControlledShutdownTimedOut);
         } else if let Some(directory) = self.failed_directories.find_overdue(now) {
             self.stop(ShutdownReason::DirectoryNotReported(directory));

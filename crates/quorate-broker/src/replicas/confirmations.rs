@@ -7,6 +7,7 @@ use quorate_metadata::PartitionId;
 use quorate_types::{ErrorCode, LeaderEpoch, MonoTime, NodeId};
 
 use super::SharedIsr;
+use super::stalls::Stall;
 
 /// A follower ignores a check until it knows the epoch, and a connection can lose it.
 const RESEND_INTERVAL: Duration = Duration::from_millis(50);
@@ -77,6 +78,18 @@ impl Confirmations {
             let has_earlier_commits = isr.high_watermark() >= isr.epoch_start();
             let has_echoes = isr.electable_followers().all(|id| self.echo_of(id) >= number);
             Ok(has_echoes && has_earlier_commits)
+        })
+    }
+
+    /// Returns the stall that has just reached its limit, and whether the leader still waits.
+    pub(super) fn find_stall(
+        &self,
+        now: MonoTime,
+        sync_time: Duration,
+        isr: &SharedIsr,
+    ) -> (Option<Stall>, bool) {
+        isr.update(|isr| {
+            (isr.find_stall(now, sync_time, self.sent, |id| self.echo_of(id)), isr.is_waiting())
         })
     }
 

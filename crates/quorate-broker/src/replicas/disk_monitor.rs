@@ -7,7 +7,7 @@ use quorate_metadata::balancing::{BrokerMark, DISK_RESERVE_CONFIG};
 use quorate_types::{MonoTime, Offset};
 
 use super::disk_reporter::{DiskReporter, ReplicaLists, RunningMeasurement};
-use super::hang_detector::{HANG_TIME, HangDetector};
+use super::hang_detector::{Activity, HANG_TIME, Hang, HangDetector};
 use super::replica_directory::ReplicaDirectories;
 use super::replica_table::ReplicaTable;
 use super::storage_jobs::{Job, Measured};
@@ -21,29 +21,35 @@ pub(super) struct DiskMonitor {
 }
 
 impl DiskMonitor {
-    /// `busy_in` names the methods of the storage that the running job calls, if that job may hang.
     pub(super) fn tick(
         &mut self,
         now: MonoTime,
-        busy_in: Option<&str>,
+        activity: Activity,
         directories: &ReplicaDirectories,
     ) -> Vec<ReplicasOutput> {
         self.reporter.tick(now);
-        let is_hung = self.hang_detector.tick(now, busy_in.is_some());
-        if std::mem::replace(&mut self.reporter.is_hung, is_hung) == is_hung {
+        let hang = self.hang_detector.tick(now, activity);
+        if std::mem::replace(&mut self.reporter.hang, hang) == hang {
             return Vec::new();
         }
 
         let mut outputs = vec![ReplicasOutput::HeartbeatNeeded];
-        if let Some(method) = busy_in.filter(|_| is_hung) {
-            // No measurement can renew a budget now, although trims may keep freeing space.
-            for directory in directories.iter() {
-                directory.budget().on_measured(Written::default(), None);
+        let what = match hang {
+            None => return outputs,
+            Some(Hang::Store | Hang::Topics) => "a disk operation of the store has not returned",
+            Some(Hang::Storage(Activity::Measuring { .. })) => {
+                "the storage has not returned from `measure`"
             }
-            outputs.push(ReplicasOutput::DiskProblem(format!(
-                "the storage has not returned from {method} for {HANG_TIME:?}, so this broker takes no new \
-                 roles, and may be fenced; check its disks, or restart it"
-            )));
+            Some(Hang::Storage(_)) => "the storage has not returned from `assign` or `remove`",
+        };
+        outputs.push(ReplicasOutput::DiskProblem(format!(
+            "{what} for {HANG_TIME:?}, so this broker takes no new roles, and may be fenced; check \
+             its disks, or restart it"
+        )));
+
+        // A measurement may not be able to renew a budget now, although trims keep freeing space.
+        for directory in directories.iter() {
+            directory.budget().on_measured(Written::default(), None);
         }
         outputs
     }

@@ -20,6 +20,7 @@ use quorate_protocol::messages::BrokerHeartbeatRequest;
 use quorate_types::{DirectoryId, MonoTime, Offset};
 
 use super::ReplicaDirectory;
+use super::hang_detector::Hang;
 use super::storage_jobs::{Job, Measured, MeasuredDirectory};
 
 /// The pause between two measurements.
@@ -90,7 +91,7 @@ pub(crate) struct DiskReporter {
     last: Option<Measurement>,
     pub(super) paused: PausedCopies,
     pub(super) out_of_space: Vec<DirectoryId>,
-    pub(super) is_hung: bool,
+    pub(super) hang: Option<Hang>,
 }
 
 /// Where a replica that is being added may not grow.
@@ -259,7 +260,7 @@ impl DiskReporter {
         // A report without a measurement makes the repair wait for this broker, but not for ever.
         let age = self.last_good_start.map(|start| now.since(start));
         let age = age.filter(|age| *age <= DiskReport::MAX_AGE && !self.is_unsupported);
-        if age.is_none() && !self.is_hung && self.out_of_space.is_empty() {
+        if age.is_none() && self.hang.is_none() && self.out_of_space.is_empty() {
             return;
         }
 
@@ -274,7 +275,8 @@ impl DiskReporter {
         };
         let directories = self.out_of_space.iter().take(DiskReport::MAX_DIRECTORIES);
         report.out_of_space = directories.map(|directory| directory.0).collect();
-        report.is_hung = self.is_hung;
+        report.is_hung = self.hang.is_some();
+        report.is_hang_harmless = self.hang.is_some_and(Hang::is_harmless);
         report.commits_while_moving = true;
         report.add_to(&mut request.unknown_tags);
 

@@ -64,14 +64,14 @@ impl LocalMetadata {
     }
 
     /// Whether the controller may prefer this broker's replica to a better copy, and can be told
-    /// not to.
+    /// not to. For the only replica of a store, that report raises the alarm of a lossy election.
     pub(super) fn is_trusted(&self, partition: &Partition) -> bool {
         let is_electable = partition.is_in_isr(self.broker)
             || partition.is_in_elr(self.broker)
             || (partition.leader.is_none() && partition.last_known_elr.contains(&self.broker));
         is_electable
             && !partition.is_presumed_empty(self.broker)
-            && partition.replicas.len() > 1
+            && (partition.replicas.len() > 1 || self.config.hosts_store)
             && self.has_directories()
     }
 }

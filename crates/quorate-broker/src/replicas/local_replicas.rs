@@ -14,12 +14,14 @@ use std::task::Waker;
 use std::time::Duration;
 
 use quorate_metadata::{Delta, PartitionId};
-use quorate_protocol::extensions::Extension;
-use quorate_protocol::messages::BrokerHeartbeatRequest;
+use quorate_protocol::extensions::{ClockError, Extension};
+use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
 use quorate_types::{BrokerEpoch, DirectoryId, ErrorCode, MonoTime, NodeId, Offset};
 
+use super::agreed_clock::AgreedClock;
 use super::disk_monitor::DiskMonitor;
 use super::disk_reporter::{DiskReporter, RunningMeasurement};
+use super::hang_detector::Activity;
 use super::isr_shrink_log::IsrShrinkLog;
 use super::local_metadata::LocalMetadata;
 use super::log_reporter::LogReporter;
@@ -27,7 +29,9 @@ use super::notifications::Notification;
 use super::replica_table::ReplicaTable;
 use super::storage_jobs::{CountedJob, Job};
 use super::store_link::store_report;
+use super::store_monitor::StoreMonitor;
 use super::{PartitionIsr, ReplicaDirectory, ReplicaStorageConfig, StorageJob, StorageJobResult};
+use crate::RequestNumber;
 use crate::clean_shutdown::ClosedReplicas;
 use crate::isr::{CommittedIsr, IsrChange};
 
@@ -105,6 +109,8 @@ pub struct LocalReplicas {
     applied_end: Offset,
     next_lag_check: Option<MonoTime>,
     isr_shrinks: IsrShrinkLog,
+    store_monitor: StoreMonitor,
+    store_clock: AgreedClock,
 }
 
 impl LocalReplicas {
@@ -123,12 +129,17 @@ impl LocalReplicas {
             applied_end: Offset::ZERO,
             next_lag_check: None,
             isr_shrinks: IsrShrinkLog::default(),
+            store_monitor: StoreMonitor::default(),
+            store_clock: AgreedClock::default(),
         }
     }
 
     pub(crate) fn with_closed_replicas(mut self, closed: ClosedReplicas) -> LocalReplicas {
         for directory in self.directories().filter(|_| self.table.metadata().config.hosts_store) {
-            directory.shared_with_store().closed = closed.clone();
+            let mut shared = directory.shared_with_store();
+            shared.closed = closed.clone();
+            shared.work = self.disks.hang_detector.store.clone();
+            shared.clock = self.store_clock.clone();
         }
         self.table.lost.closed = closed;
         self
@@ -167,10 +178,24 @@ impl LocalReplicas {
         &mut self.disks.reporter
     }
 
-    pub(crate) fn add_store_report(&self, heartbeat: &mut BrokerHeartbeatRequest) {
+    pub(crate) fn add_store_report(
+        &mut self,
+        now: MonoTime,
+        id: RequestNumber,
+        heartbeat: &mut BrokerHeartbeatRequest,
+    ) {
         // A directory that is still to be recovered must not see the generation of another one.
         if self.table.metadata().config.hosts_store && self.phase == Phase::Running {
-            store_report(self.directories()).add_to(&mut heartbeat.unknown_tags);
+            let mut report = store_report(self.directories());
+            report.clock_ms = self.store_clock.report(now, id).unwrap_or(0);
+            self.store_monitor.add_to_report(now, &mut report);
+            report.add_to(&mut heartbeat.unknown_tags);
+        }
+    }
+
+    pub(crate) fn correct_clock(&self, id: RequestNumber, response: &BrokerHeartbeatResponse) {
+        if let Some(error) = ClockError::find_in(&response.unknown_tags) {
+            self.store_clock.on_response(id, &error);
         }
     }
 
@@ -224,12 +249,14 @@ impl LocalReplicas {
     /// Removes followers that lag, and handles the notifications of the storage.
     pub(crate) fn tick(&mut self, now: MonoTime) {
         self.isr_shrinks.tick(now, self.table.metadata().broker);
-        let busy_in = match self.running_job {
-            Some(RunningJob::Assign(_)) => Some("`assign` or `remove`"),
-            Some(RunningJob::Measure(_)) => Some("`measure`"),
-            Some(RunningJob::Recover | RunningJob::Close) | None => None,
+        let activity = match self.running_job {
+            Some(RunningJob::Assign(_)) => Activity::Assigning,
+            Some(RunningJob::Measure(_)) => {
+                Activity::Measuring { delays_roles: self.has_pending_changes() }
+            }
+            Some(RunningJob::Recover | RunningJob::Close) | None => Activity::Other,
         };
-        let outputs = self.disks.tick(now, busy_in, self.table.directories());
+        let outputs = self.disks.tick(now, activity, self.table.directories());
         self.table.outputs.extend(outputs);
 
         let max_lag = self.table.metadata().config.max_replica_lag_time;
@@ -241,10 +268,14 @@ impl LocalReplicas {
             self.table.resume_rebuilds();
         }
 
-        self.handle_notifications();
+        self.handle_notifications(now);
+        self.store_monitor.tick(now, &self.table, &self.disks.hang_detector);
+        if self.store_monitor.take_news() {
+            self.table.outputs.push_back(ReplicasOutput::HeartbeatNeeded);
+        }
     }
 
-    fn handle_notifications(&mut self) {
+    fn handle_notifications(&mut self, now: MonoTime) {
         for notification in self.table.notifications.take_all() {
             match notification {
                 Notification::IsrProposed(partition) => {
@@ -252,6 +283,12 @@ impl LocalReplicas {
                     let change = isr.and_then(|isr| isr.update(PartitionIsr::take_proposal));
                     let output = change.map(|change| ReplicasOutput::ProposeIsr(partition, change));
                     self.table.outputs.extend(output);
+                }
+                Notification::Stalled(partition, stall) => {
+                    self.store_monitor.on_stall(now, &self.table, partition, stall);
+                }
+                Notification::HeartbeatNeeded => {
+                    self.table.outputs.push_back(ReplicasOutput::HeartbeatNeeded);
                 }
                 Notification::MeasurementNeeded => self.disks.reporter.request_measurement(),
                 Notification::LogChanged(partition) => self.table.describe_again(partition),
@@ -345,7 +382,7 @@ impl LocalReplicas {
 
     pub(crate) fn on_job_done(&mut self, now: MonoTime, result: StorageJobResult) {
         // A replica that has failed during the job must not count as a log that cannot report.
-        self.handle_notifications();
+        self.handle_notifications(now);
         for replica in &result.described {
             self.table.on_log_described(replica);
         }

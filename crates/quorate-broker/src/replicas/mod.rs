@@ -100,6 +100,7 @@
 //!
 //! Kafka: `ReplicaManager.applyDelta`, `LogManager`, `Partition`, `ReplicaFetcherThread`.
 
+mod agreed_clock;
 mod checked_log;
 mod config;
 mod confirmations;
@@ -126,9 +127,11 @@ mod replica_log;
 mod replica_storage;
 mod replica_table;
 mod shared_isr;
+mod stalls;
 mod storage_jobs;
 pub(crate) mod store_access;
 mod store_link;
+mod store_monitor;
 #[cfg(test)]
 mod tests;
 mod write_budget;

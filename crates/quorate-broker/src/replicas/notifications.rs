@@ -1,6 +1,6 @@
 //! Messages from the threads of a storage to the broker.
 //!
-//! Only rare events take this lock, which all partitions share: a proposed ISR, a failed
+//! Only rare events take this lock, which all partitions share: a proposed ISR, a stall, a failed
 //! directory, and a failed or closed replica.
 
 use std::sync::Arc;
@@ -10,12 +10,15 @@ use parking_lot::Mutex;
 use quorate_metadata::PartitionId;
 use quorate_types::DirectoryId;
 
+use super::stalls::Stall;
 use crate::clean_shutdown::ClosedReplica;
 
 /// An event that the broker has to handle.
 #[derive(Debug)]
 pub(super) enum Notification {
     IsrProposed(PartitionId),
+    Stalled(PartitionId, Stall),
+    HeartbeatNeeded,
     MeasurementNeeded,
     LogChanged(PartitionId),
     DirectoryFailed { directory: DirectoryId, reason: String },

@@ -4,10 +4,14 @@ use std::time::Duration;
 
 use quorate_metadata::{LeaderRecovery, MetadataImage, NodeList, Partition};
 use quorate_types::{
-    BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, PartitionEpoch,
+    Backoff, BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, PartitionEpoch,
 };
 
+use super::stalls::{MAX_FOLLOWER_STALL, Stall, Wait};
 use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
+
+/// The longest pause before a follower that has stalled its leader may try again.
+const MAX_STALL_PAUSE: Duration = Duration::from_mins(1);
 
 /// The in-sync replicas (ISR) and the high watermark of a partition, as its leader sees them during
 /// one leader epoch. This type does no I/O and reads no clock.
@@ -54,6 +58,13 @@ use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 /// 10. A record of an earlier epoch is committed only together with a record of this epoch. An
 ///     election that compares logs could otherwise prefer a log with a later epoch that lacks the
 ///     record (Raft, section 5.4.2).
+///
+/// These rules apply only to the leaders of `quorate::store`. Other brokers keep Kafka's timing.
+///
+/// 11. A follower that alone holds up a commit or a confirmed read for a second is removed, if the
+///     ISR keeps its minimum and two members without it.
+/// 12. That follower neither joins nor holds up the high watermark during a pause, which doubles
+///     with each stall, up to a minute. The pause has no effect while the leader lacks followers.
 ///
 /// # Proposals
 /// | Proposal | Next | When |
@@ -116,6 +127,7 @@ pub struct PartitionIsr {
     /// `None` if the leader reports no syncs.
     synced_end: Option<Offset>,
     high_watermark: Offset,
+    wait: Option<Wait>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -152,6 +164,10 @@ struct Follower {
     caught_up_at: Option<MonoTime>,
     /// Whether the follower has caught up within the maximum lag, and has been active since.
     is_keeping_up: bool,
+    /// Whether rule 11 has applied since the follower was last proposed.
+    has_stalled: bool,
+    /// Rule 12.
+    pause: Backoff,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -192,6 +208,7 @@ impl PartitionIsr {
             log_end: Offset::ZERO,
             synced_end: None,
             high_watermark: Offset::ZERO,
+            wait: None,
         };
         isr.apply_metadata(partition, image, min_isr);
         isr
@@ -340,7 +357,19 @@ impl PartitionIsr {
         }
 
         let fetch = Fetch { at: now, broker_epoch, offset, leader_log_end: self.log_end };
+        let has_advanced = self.followers[index].log_end() < Some(offset);
         self.followers[index].record_fetch(fetch, self.max_lag);
+
+        // A leader below its minimum is not at fault while a follower catches up.
+        if has_advanced && self.is_below_min_isr() {
+            self.wait = None;
+        }
+
+        // Rule 12.
+        let needs_follower =
+            self.is_below_min_isr() || self.wait.is_some_and(|wait| wait.needs_other_followers());
+        let is_paused = now < self.followers[index].pause.retry_at() && !needs_follower;
+        self.followers[index].is_keeping_up &= !is_paused;
 
         // Rules 4, 5 and 8.
         let has_committed_records = offset >= self.high_watermark && offset >= self.epoch_start;
@@ -348,7 +377,7 @@ impl PartitionIsr {
             if self.proposal.is_none() && self.isr.contains(&follower) {
                 self.propose(self.isr.iter().copied().filter(|node| *node != follower).collect());
             }
-        } else if has_committed_records && self.followers[index].is_eligible() {
+        } else if has_committed_records && !is_paused && self.followers[index].is_eligible() {
             self.propose_member(now, index);
         }
 
@@ -413,6 +442,81 @@ impl PartitionIsr {
         self.advance_high_watermark();
     }
 
+    /// Applies rule 11, and returns the stall that has just reached its limit. `check` is the
+    /// latest leadership check, and `echo_of` the latest one that a follower has confirmed. Call
+    /// this method after each answer, and at least twice a second while the leader
+    /// [waits](Self::is_waiting).
+    pub(super) fn find_stall(
+        &mut self,
+        now: MonoTime,
+        sync_time: Duration,
+        check: u64,
+        echo_of: impl Fn(NodeId) -> u64,
+    ) -> Option<Stall> {
+        let end = if self.high_watermark < self.log_end { self.log_end } else { Offset::ZERO };
+        let mut waits = self.wait.take().into_iter().chain([Wait::new(now, end, check)]);
+        let (mut wait, late) = waits.find_map(|wait| {
+            let late = self.late_replicas(&wait, &echo_of);
+            let can_grow = self.is_below_min_isr() && self.followers.iter().any(|it| it.is_active);
+            (self.phase == Phase::Leading && (can_grow || !late.is_empty())).then_some((wait, late))
+        })?;
+
+        let answered = self.isr.iter().filter(|member| !late.contains(member)).count();
+        let cause = if late.contains(&self.leader) {
+            (answered > 0).then_some(Stall::Leader)
+        } else if self.is_below_min_isr() || (answered == 1 && self.isr.len() > 1) {
+            Some(Stall::Unanswered)
+        } else {
+            let is_enough = answered == self.isr.len() || answered >= self.required_members();
+            is_enough.then_some(Stall::Followers)
+        };
+
+        let stall = wait.advance(now, cause, sync_time);
+        self.wait = Some(if stall.is_some() { Wait::new(now, wait.end, wait.check) } else { wait });
+        if stall == Some(Stall::Followers) {
+            self.remove_stalled_followers(now, &late);
+        }
+        stall
+    }
+
+    /// Whether the last [search for a stall](Self::find_stall) has found something to wait for.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.wait.is_some()
+    }
+
+    /// The running followers that rule 11 has removed, and that have not come back.
+    pub(super) fn stalled_followers(&self) -> impl Iterator<Item = NodeId> {
+        self.followers.iter().filter(|follower| follower.has_stalled).map(|follower| follower.id)
+    }
+
+    fn late_replicas(&self, wait: &Wait, echo_of: impl Fn(NodeId) -> u64) -> NodeList {
+        let lacks_entries = |end: Option<Offset>| end.unwrap_or_default() < wait.end;
+        let followers = self.followers.iter().filter(|follower| {
+            (self.holds_high_watermark(follower) && lacks_entries(follower.log_end()))
+                || (self.may_be_elected(follower.id) && echo_of(follower.id) < wait.check)
+        });
+        let leader = lacks_entries(self.synced_end).then_some(self.leader);
+        followers.map(|follower| follower.id).chain(leader).collect()
+    }
+
+    fn remove_stalled_followers(&mut self, now: MonoTime, stalled: &[NodeId]) {
+        for follower in self.followers.iter_mut().filter(|it| stalled.contains(&it.id)) {
+            if now.since(follower.pause.retry_at()) > MAX_STALL_PAUSE {
+                follower.pause.reset();
+            }
+            follower.pause.on_failure(now);
+            follower.has_stalled = follower.is_active;
+            follower.is_keeping_up = false;
+        }
+
+        // If another proposal is pending, the next wait tries again.
+        let isr: NodeList = self.isr.iter().copied().filter(|id| !stalled.contains(id)).collect();
+        if isr != self.isr && self.proposal.is_none() {
+            self.propose(isr);
+        }
+        self.advance_high_watermark();
+    }
+
     /// Updates this state from a new image, with the same arguments as [`new`](Self::new). If the
     /// partition has a newer leader epoch, this leader [resigns](Self::resign).
     pub fn apply_metadata(&mut self, partition: &Partition, image: &MetadataImage, min_isr: usize) {
@@ -448,6 +552,10 @@ impl PartitionIsr {
                 && directory.is_none_or(|(broker, directory)| broker.has_online_dir(directory));
             follower.has_dropped_out |= !can_fetch;
             follower.is_keeping_up &= can_fetch;
+            if !can_fetch {
+                follower.has_stalled = false;
+                follower.pause.reset();
+            }
         }
         self.leader_broker_epoch = image.broker(self.leader).map(|broker| broker.epoch);
 
@@ -533,8 +641,20 @@ impl PartitionIsr {
 
     /// A partition with fewer replicas than `min.insync.replicas` needs only as many ISR members as
     /// it has replicas, apart from its unfinished copies.
+    fn required_members(&self) -> usize {
+        self.min_isr.min(self.followers.len() + 1 - self.copies.len())
+    }
+
     fn is_below_min_isr(&self) -> bool {
-        self.isr.len() < self.min_isr.min(self.followers.len() + 1 - self.copies.len())
+        self.isr.len() < self.required_members()
+    }
+
+    /// Rules 1, 2 and 7.
+    fn holds_high_watermark(&self, follower: &Follower) -> bool {
+        let may_be_elected = self.may_be_elected(follower.id);
+        let is_about_to_join =
+            follower.is_keeping_up && follower.is_eligible() && !follower.is_refusing;
+        may_be_elected || is_about_to_join
     }
 
     fn set_replicas(&mut self, replicas: &[NodeId]) {
@@ -555,6 +675,7 @@ impl PartitionIsr {
         // The new member may be far behind the log end. Restart its lag timer, or the next lag
         // check would remove the member again.
         follower.caught_up_at = Some(now);
+        follower.has_stalled = false;
 
         let mut isr = self.isr.clone();
         isr.push(follower.id);
@@ -585,15 +706,10 @@ impl PartitionIsr {
             return;
         }
 
-        // Rules 1, 2, 7 and 9.
+        // Rule 9.
         let mut end = self.log_end.min(self.synced_end.unwrap_or(self.log_end));
-        for follower in &self.followers {
-            let may_be_elected = self.may_be_elected(follower.id);
-            let is_about_to_join =
-                follower.is_keeping_up && follower.is_eligible() && !follower.is_refusing;
-            if may_be_elected || is_about_to_join {
-                end = end.min(follower.log_end().unwrap_or(Offset::ZERO));
-            }
+        for follower in self.followers.iter().filter(|it| self.holds_high_watermark(it)) {
+            end = end.min(follower.log_end().unwrap_or(Offset::ZERO));
         }
 
         // Rule 10.
@@ -617,6 +733,8 @@ impl Follower {
             has_dropped_out: false,
             caught_up_at: None,
             is_keeping_up: false,
+            has_stalled: false,
+            pause: Backoff::new(MAX_FOLLOWER_STALL, MAX_STALL_PAUSE),
         }
     }
 

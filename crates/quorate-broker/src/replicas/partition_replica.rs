@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_metadata::PartitionId;
@@ -11,6 +12,8 @@ use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offse
 use super::checked_log::{CheckedLog, invalid_log};
 use super::confirmations::Confirmations;
 use super::log_reporter::LogDescription;
+use super::notifications::Notification;
+use super::stalls::{MAX_LEADER_STALL, Stall};
 use super::write_budget::Append;
 use super::{
     AssignedReplica, EpochEnd, FetchedData, FollowedLeader, LeadershipCheck, LogEntry, LogPosition,
@@ -256,6 +259,20 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     pub(super) fn restore_high_watermark(&mut self, stored: Offset) {
         debug_assert!(stored <= self.log.end(), "the high watermark is beyond the log");
         self.high_watermark = self.high_watermark.max(stored);
+    }
+
+    /// Removes the entries from `end` on, which this replica has neither synced nor acknowledged.
+    pub(super) fn drop_unsynced(&mut self, end: Offset) -> Result<(), ErrorCode> {
+        assert!(self.log.synced_end() <= Some(end), "a synced entry is dropped");
+
+        // Followers may have the entries, so this replica must append no others in the same epoch.
+        self.set_role(match &self.role {
+            ReplicaRole::Leader(_) => ReplicaRole::Idle,
+            role => role.clone(),
+        });
+        self.call_log(|log| log.truncate(end))?;
+        self.high_watermark = self.high_watermark.min(end);
+        Ok(())
     }
 
     fn report_synced_end(&self) {
@@ -820,6 +837,26 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
         self.confirmations.is_confirmed(check.number, &self.leader_isr(None)?)
+    }
+
+    /// Removes the followers that hold up this leader, or reports that the leader is at fault.
+    /// Returns whether the leader waits for an answer, and must make this call again soon. A sync
+    /// takes `sync_time` on this node, and reads have kept the leader busy for `read_time` since
+    /// the last call.
+    pub(super) fn handle_stalls(
+        &self,
+        now: MonoTime,
+        sync_time: Duration,
+        read_time: Duration,
+    ) -> bool {
+        let Ok(isr) = self.leader_isr(None) else {
+            return false;
+        };
+        let (stall, is_waiting) = self.confirmations.find_stall(now, sync_time, &isr);
+        if let Some(stall) = stall.or((read_time >= MAX_LEADER_STALL).then_some(Stall::Leader)) {
+            self.directory.notify(Notification::Stalled(self.partition, stall));
+        }
+        is_waiting
     }
 
     fn leadership_check(&self, number: u64) -> LeadershipCheck {

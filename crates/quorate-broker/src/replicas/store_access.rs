@@ -2,9 +2,12 @@
 //! background and its fetches wait without a future.
 
 use std::io;
+use std::time::Duration;
 
-use quorate_types::{ErrorCode, NodeId, Offset};
+use quorate_types::{ErrorCode, MonoTime, NodeId, Offset};
 
+pub use super::agreed_clock::AgreedClock;
+pub use super::hang_detector::{StoreWork, WatchedWork};
 pub use super::log_reporter::LogDescription;
 pub use super::store_link::{ReplicaMetadata, StoreLink};
 use super::{
@@ -26,6 +29,10 @@ pub trait ReplicaAccess<L> {
     fn describe_log(&self) -> LogDescription;
     /// Takes a high watermark that the log has stored.
     fn restore_high_watermark(&mut self, stored: Offset);
+    /// Acts on whoever holds up a leader. Returns whether to call again within half a second.
+    fn handle_stalls(&self, now: MonoTime, sync_time: Duration, read_time: Duration) -> bool;
+    /// Removes entries that a replica which does not lead has never synced.
+    fn drop_unsynced(&mut self, end: Offset) -> Result<(), ErrorCode>;
     /// Appends the entry that commits the entries of earlier epochs.
     fn append_empty(&mut self) -> Result<(), ErrorCode>;
     /// Reads committed entries in any role.
@@ -67,6 +74,14 @@ impl<L: ReplicaLog> ReplicaAccess<L> for PartitionReplica<L> {
         self.restore_high_watermark(stored);
     }
 
+    fn handle_stalls(&self, now: MonoTime, sync_time: Duration, read_time: Duration) -> bool {
+        self.handle_stalls(now, sync_time, read_time)
+    }
+
+    fn drop_unsynced(&mut self, end: Offset) -> Result<(), ErrorCode> {
+        self.drop_unsynced(end)
+    }
+
     fn append_empty(&mut self) -> Result<(), ErrorCode> {
         self.append_empty()
     }
@@ -91,6 +106,11 @@ impl<L: ReplicaLog> ReplicaAccess<L> for PartitionReplica<L> {
 /// Tells a broker that its storage is a store's.
 pub fn host_store(config: &mut ReplicaStorageConfig) {
     config.hosts_store = true;
+}
+
+/// Whether the broker expects a description of the log from this call of `assign`.
+pub fn needs_description(assigned: &AssignedReplica) -> bool {
+    assigned.description.is_some()
 }
 
 /// Describes the log in place of [`PartitionReplica::assign`], if the broker needs a description.

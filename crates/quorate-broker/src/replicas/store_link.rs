@@ -3,13 +3,15 @@
 //! A store reads the metadata when it opens or mends a log, and has news for the heartbeats at any
 //! time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_metadata::__private::watermarks::{has_watermarks, stored_generations};
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_protocol::extensions::{DamagedEntry, DirectoryGeneration, StoreReport};
 use quorate_types::{DirectoryId, LeaderEpoch, NodeId, Offset};
 
+use super::agreed_clock::AgreedClock;
+use super::hang_detector::StoreWork;
 use super::notifications::Notification;
 use super::{ReplicaDirectory, ReplicaStorageConfig};
 use crate::clean_shutdown::ClosedReplicas;
@@ -21,6 +23,10 @@ pub(super) struct SharedWithStore {
     pub closed: ClosedReplicas,
     generation: Option<i64>,
     damaged: BTreeMap<PartitionId, Offset>,
+    crashed: BTreeSet<PartitionId>,
+    /// All directories have the same two.
+    pub work: StoreWork,
+    pub clock: AgreedClock,
 }
 
 /// What the latest metadata says about a replica of this node.
@@ -104,6 +110,30 @@ impl StoreLink<'_> {
         };
     }
 
+    /// Reports whether a log has been through a crash since it was last in sync.
+    pub fn report_crashed(self, id: PartitionId, has_crashed: bool) {
+        let crashed = &mut self.0.shared_with_store().crashed;
+        match has_crashed {
+            true => crashed.insert(id),
+            false => crashed.remove(&id),
+        };
+    }
+
+    /// What the broker watches for hangs.
+    pub fn work(self) -> StoreWork {
+        self.0.shared_with_store().work.clone()
+    }
+
+    /// The node's clock, which the next heartbeat reports.
+    pub fn clock(self) -> AgreedClock {
+        self.0.shared_with_store().clock.clone()
+    }
+
+    /// Makes the broker send its next heartbeat now.
+    pub fn request_heartbeat(self) {
+        self.0.notify(Notification::HeartbeatNeeded);
+    }
+
     /// Makes the broker request a new description of the log, if an election needs one.
     pub fn report_changed_log(self, id: PartitionId) {
         self.0.notify(Notification::LogChanged(id));
@@ -114,9 +144,10 @@ impl StoreLink<'_> {
 pub(super) fn store_report<'a>(
     directories: impl Iterator<Item = &'a ReplicaDirectory>,
 ) -> StoreReport {
-    let mut report = StoreReport::default();
-    for directory in directories.filter(|it| !it.has_failed()).take(StoreReport::MAX_ITEMS) {
+    let mut report = StoreReport { is_intact: true, ..Default::default() };
+    for directory in directories.filter(|it| !it.has_failed()) {
         let shared = directory.shared_with_store();
+        report.is_intact &= shared.crashed.is_empty();
         report.generations.extend(shared.generation.map(|generation| DirectoryGeneration {
             directory_id: directory.id().0,
             generation,
@@ -131,5 +162,6 @@ pub(super) fn store_report<'a>(
             ..Default::default()
         }));
     }
+    report.generations.truncate(StoreReport::MAX_ITEMS);
     report
 }

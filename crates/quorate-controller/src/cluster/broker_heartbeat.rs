@@ -139,7 +139,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
                 proposal.managers_mut().sessions.record_heartbeat(id, epoch, received_at, applied);
                 proposal.managers_mut().assignment_senders.on_heartbeat(request);
                 handle_disk_report(proposal, request, received_at)?;
-                handle_store_report(proposal, request, was_fenced)?;
+                handle_store_report(proposal, request, received_at, was_fenced)?;
                 push_corrected_settings(proposal, request)?;
                 self.replication.handle_log_reports(proposal, request, was_fenced)?;
                 start_state_change(proposal, request, was_fenced)?
@@ -166,7 +166,14 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
                 has_same_registration(C::image(stable), C::image(latest), id)
             });
         }
-        Ok(response(next_state.is_fenced(), next_state == BrokerControlState::ShutdownNow))
+
+        let mut response =
+            response(next_state.is_fenced(), next_state == BrokerControlState::ShutdownNow);
+        let store = proposal.managers().disks.stores.get(id);
+        if let Some(error) = store.and_then(|store| store.clock_error.as_ref()) {
+            error.add_to(&mut response.unknown_tags);
+        }
+        Ok(response)
     }
 
     /// Updates as many of the broker's partitions as this step allows. Returns the stage to

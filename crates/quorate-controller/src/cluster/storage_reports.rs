@@ -1,17 +1,23 @@
 //! What the controller does with a broker's reports about its storage.
 //!
 //! 1. **A hung broker is fenced,** because it takes no roles. It stays so until its storage
-//!    returns.
-//! 2. **It is not fenced while another broker with replicas is down, even a dead one.** One bad
-//!    topic can hang all storages, whose older partitions still work.
+//!    returns. A measurement that hangs counts only once a role waits for it, and the jobs of a
+//!    store's single topics do not count, because rule 6 covers them.
+//! 2. **It is not fenced while another broker with replicas hangs or is down, even a dead one.**
+//!    One bad topic can hang all storages, whose other partitions still work. The other brokers
+//!    get a few seconds to report that.
 //! 3. **It is not fenced if it is the only ISR member of a partition,** which would go offline.
 //! 4. **A lack of space is stored in the metadata.** The leaders of the broker's replicas must know
 //!    of it, or their commits would wait for a follower that stores nothing.
 //! 5. **The [generations](watermarks) of a store's directories are stored before the node is
 //!    unfenced, and then at most once in each session timeout.** A disk that is restored from an
 //!    earlier snapshot is noticed.
+//! 6. **A store's node hands a partition over at its own request,** if another replica can serve
+//!    it.
 //!
 //! Elections avoid a broker that hangs or is out of space, and no shutdown waits for a hung broker.
+
+use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::__private::watermarks;
@@ -22,6 +28,10 @@ use quorate_types::{DirectoryId, MonoTime, NodeId};
 
 use super::broker_settings::push_config;
 use crate::context::{ControllerContext, ManagerProposal};
+use crate::replication::hand_over;
+
+/// Rule 2.
+const FENCING_DELAY: Duration = Duration::from_secs(5);
 
 /// Records the report of a valid heartbeat, and applies rule 4.
 pub(super) fn handle_disk_report<C: ControllerContext>(
@@ -40,10 +50,11 @@ pub(super) fn handle_disk_report<C: ControllerContext>(
     push_config(proposal, id, OUT_OF_SPACE_CONFIG, Some(&*value).filter(|ids| !ids.is_empty()))
 }
 
-/// Records the damage that a node of a store reports, and applies rule 5.
+/// Records what a node of a store reports, and applies rules 5 and 6.
 pub(super) fn handle_store_report<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     request: &BrokerHeartbeatRequest,
+    received_at: MonoTime,
     is_fenced: bool,
 ) -> Result<(), EarlyReturn> {
     let id = NodeId(request.broker_id);
@@ -51,6 +62,10 @@ pub(super) fn handle_store_report<C: ControllerContext>(
     let Some(report) = report.filter(|_| watermarks::has_watermarks(proposal.image(), id)) else {
         return Ok(());
     };
+
+    for request in report.hand_overs.iter().take(StoreReport::MAX_HAND_OVERS) {
+        hand_over(proposal, id, request)?;
+    }
 
     // A late heartbeat must not lower a generation. An absent directory may return.
     let stored = watermarks::stored_generations(proposal.image(), id);
@@ -66,7 +81,9 @@ pub(super) fn handle_store_report<C: ControllerContext>(
 
     let (image, now) = (proposal.image().clone(), proposal.now());
     let interval = proposal.managers().sessions.config().timeout;
-    let store = proposal.managers_mut().disks.on_store_report(&image, id, &report);
+    let time = (now, proposal.wall_time());
+    let stores = &mut proposal.managers_mut().disks.stores;
+    let store = stores.on_report(&image, id, &report, received_at, time);
     let is_due = is_fenced || store.stored_at.is_none_or(|at| now.since(at) >= interval);
     if generations == stored || !is_due {
         return Ok(());
@@ -84,17 +101,22 @@ pub(super) fn must_fence_hung_broker<C: ControllerContext>(
     is_fenced: bool,
 ) -> bool {
     let (image, managers) = (proposal.image(), proposal.managers());
-    if !managers.disks.is_hung(id, proposal.now()) {
+    let Some(hang_time) = managers.disks.harmful_hang_time(id, proposal.now()) else {
         return false;
-    }
+    };
 
     let is_down = |other: NodeId| match image.broker(other) {
         Some(broker) if broker.is_worker() => false,
-        Some(broker) => broker.fenced || managers.isr_removals.is_leaving_isrs(other),
+        Some(broker) => {
+            broker.fenced
+                || managers.isr_removals.is_leaving_isrs(other)
+                || managers.disks.is_hung(other, proposal.now())
+        }
         None => true,
     };
     let topics = image.topics();
     is_fenced
-        || !(topics.replica_holders().any(|other| other != id && is_down(other))
+        || !(hang_time < FENCING_DELAY
+            || topics.replica_holders().any(|other| other != id && is_down(other))
             || topics.leaders_on(id).any(|(_, partition)| partition.isr.len() == 1))
 }

@@ -61,10 +61,13 @@
 mod broker_control_state;
 mod log_progress;
 mod reported_disks;
+mod reported_stores;
 mod sessions;
 
 pub(crate) use broker_control_state::{BrokerControlState, has_applied_registration};
 pub(crate) use reported_disks::{ReportedDisk, ReportedDisks};
+pub(crate) use reported_stores::ReportedStores;
+pub use reported_stores::Sickness;
 pub use sessions::{
     BrokerHeartbeatManager, BrokerHeartbeatState, BrokerSessionConfig, FenceReason,
 };

@@ -8,9 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_metadata::{MetadataImage, PartitionId};
-use quorate_protocol::extensions::{DiskReport, StoreReport, TopicSizes};
+use quorate_protocol::extensions::{DiskReport, TopicSizes};
 use quorate_protocol::records::MetadataRecord;
 use quorate_types::{DiskSpace, MonoTime, NodeId, Offset, TopicId};
+
+use super::ReportedStores;
 
 /// Stands for a size that no leader has reported. Reported sizes are at most `i64::MAX`.
 const UNKNOWN_SIZE: u64 = u64::MAX;
@@ -23,15 +25,7 @@ pub(crate) struct ReportedDisks {
     brokers: im::OrdMap<NodeId, LastHeartbeat>,
     /// The size of each partition on its leader, by the partition's index.
     sizes: im::OrdMap<TopicId, Arc<Vec<u64>>>,
-    stores: im::OrdMap<NodeId, ReportedStore>,
-}
-
-/// What is known of a node of a store.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct ReportedStore {
-    /// When this controller has last stored the node's generations.
-    pub stored_at: Option<MonoTime>,
-    damaged: BTreeMap<PartitionId, Offset>,
+    pub stores: ReportedStores,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,7 +34,9 @@ struct LastHeartbeat {
     disk: Option<Arc<ReportedDisk>>,
     /// Whether the broker has had a measurement within a minute, or has just begun to measure.
     can_measure: bool,
-    is_hung: bool,
+    /// The first of the heartbeats in a row that have reported a hang.
+    hung_since: Option<MonoTime>,
+    is_hang_harmless: bool,
     commits_while_moving: bool,
 }
 
@@ -70,7 +66,7 @@ impl ReportedDisks {
             active_since: now,
             brokers: im::OrdMap::new(),
             sizes: im::OrdMap::new(),
-            stores: im::OrdMap::new(),
+            stores: ReportedStores::default(),
         }
     }
 
@@ -90,7 +86,13 @@ impl ReportedDisks {
 
     /// Whether a call of the broker's storage does not return, so that the broker takes no roles.
     pub(crate) fn is_hung(&self, broker: NodeId, now: MonoTime) -> bool {
-        self.recent_heartbeat(broker, now).is_some_and(|last| last.is_hung)
+        self.recent_heartbeat(broker, now).is_some_and(|last| last.hung_since.is_some())
+    }
+
+    /// For how long the broker has reported a hang, if that hang holds up partitions.
+    pub(crate) fn harmful_hang_time(&self, broker: NodeId, now: MonoTime) -> Option<Duration> {
+        let last = self.recent_heartbeat(broker, now).filter(|last| !last.is_hang_harmless)?;
+        Some(now.since(last.hung_since?))
     }
 
     /// Whether the broker, as a leader, keeps committing while a partition with fewer replicas than
@@ -147,13 +149,16 @@ impl ReportedDisks {
         report: Option<&DiskReport>,
         received_at: MonoTime,
     ) {
+        let is_hung = report.is_some_and(|report| report.is_hung);
+        let hung_since = self.brokers.get(&broker).and_then(|last| last.hung_since);
         let last = LastHeartbeat {
             received_at,
             disk: report
                 .and_then(|report| read_disk(image, broker, report, received_at))
                 .map(Arc::new),
             can_measure: report.is_some_and(|report| report.out_of_space.is_empty()),
-            is_hung: report.is_some_and(|report| report.is_hung),
+            hung_since: is_hung.then(|| hung_since.unwrap_or(received_at)),
+            is_hang_harmless: report.is_some_and(|report| report.is_hang_harmless),
             commits_while_moving: report.is_some_and(|report| report.commits_while_moving),
         };
         self.brokers.insert(broker, last);
@@ -161,30 +166,6 @@ impl ReportedDisks {
         for topic in report.iter().flat_map(|report| &report.led) {
             self.store_sizes(image, broker, topic);
         }
-    }
-
-    pub(crate) fn on_store_report(
-        &mut self,
-        image: &MetadataImage,
-        broker: NodeId,
-        report: &StoreReport,
-    ) -> &mut ReportedStore {
-        let entries = report.damaged.iter().take(StoreReport::MAX_ITEMS).filter_map(|entry| {
-            let id = PartitionId::new(TopicId(entry.topic_id), entry.index);
-            image.topics().partition(id)?.has_replica(broker).then_some((id, Offset(entry.offset)))
-        });
-        let store = self.stores.entry(broker).or_default();
-        store.damaged = entries.collect();
-        store
-    }
-
-    /// The entries that a node of a store cannot read, and that no running replica can supply.
-    pub(crate) fn damaged_entries(
-        &self,
-        broker: NodeId,
-    ) -> impl Iterator<Item = (PartitionId, Offset)> {
-        let damaged = self.stores.get(&broker).into_iter().flat_map(|store| &store.damaged);
-        damaged.map(|(id, offset)| (*id, *offset))
     }
 
     fn store_sizes(&mut self, image: &MetadataImage, broker: NodeId, reported: &TopicSizes) {
@@ -208,15 +189,14 @@ impl ReportedDisks {
     }
 
     pub(crate) fn on_record_appended(&mut self, record: &MetadataRecord) {
+        self.stores.on_record_appended(record);
         match record {
             // A new process may have another disk.
             MetadataRecord::RegisterBroker(record) => {
                 self.brokers.remove(&NodeId(record.broker_id));
-                self.stores.remove(&NodeId(record.broker_id));
             }
             MetadataRecord::UnregisterBroker(record) => {
                 self.brokers.remove(&NodeId(record.broker_id));
-                self.stores.remove(&NodeId(record.broker_id));
             }
             MetadataRecord::RemoveTopic(record) => {
                 self.sizes.remove(&TopicId(record.topic_id));

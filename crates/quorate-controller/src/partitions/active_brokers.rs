@@ -81,13 +81,14 @@ impl<'a> ActiveBrokers<'a> {
         }
     }
 
-    /// Whether the broker should lead only if no other replica can: it is draining or demoted, or
-    /// its storage is out of space or hangs.
+    /// Whether the broker should lead only if no other replica can: it is draining or demoted, its
+    /// storage is out of space or hangs, or it has lately failed to serve a store's partition.
     pub fn is_marked(self, broker: NodeId) -> bool {
         let look_up = || {
             self.image.broker_mark(broker).is_some()
                 || self.image.is_out_of_space(broker)
                 || self.managers.disks.is_hung(broker, self.now)
+                || self.managers.disks.stores.get(broker).is_some_and(|it| it.stall.is_some())
         };
         let Some(BrokerCache { marks, .. }) = self.cache else {
             return look_up();

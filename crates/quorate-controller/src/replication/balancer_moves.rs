@@ -4,8 +4,9 @@
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::{LeaderRecovery, Partition, PartitionId};
 use quorate_placement::balancer::Move;
+use quorate_protocol::extensions::HandOver;
 use quorate_protocol::records::PartitionChangeRecord;
-use quorate_types::NodeId;
+use quorate_types::{NodeId, TopicId};
 
 use super::ReplicationControlManager;
 use super::change_builder::unchanged_record;
@@ -78,6 +79,51 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         }
         Ok(())
     }
+}
+
+/// Moves a leadership that a store's node has offered, if another replica has all committed entries
+/// and can store more. The old leader stays in the ISR or joins the ELR, so it remains electable.
+pub(crate) fn hand_over<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    leader: NodeId,
+    request: &HandOver,
+) -> Result<bool, EarlyReturn> {
+    let id = PartitionId::new(TopicId(request.topic_id), request.index);
+    let partition = proposal.image().topics().partition(id).filter(|partition| {
+        (partition.leader, partition.leader_epoch.0) == (Some(leader), request.leader_epoch)
+            && partition.leader_recovery == LeaderRecovery::Recovered
+    });
+    let Some(partition) = partition else {
+        return Ok(false);
+    };
+
+    // A log that has been through a crash may win only a comparison of the logs.
+    let active = ActiveBrokers::from_proposal(proposal);
+    let disks = &proposal.managers().disks;
+    let is_intact = |node| disks.stores.get(node).is_some_and(|store| store.is_intact);
+    let successors = partition.replicas.iter().copied().filter(|&node| {
+        node != leader
+            && (partition.is_in_isr(node) || (partition.is_in_elr(node) && is_intact(node)))
+            && active.can_lead(&partition, node)
+            && !active.image.is_replica_out_of_space(&partition, node)
+            && !disks.is_hung(node, proposal.now())
+    });
+    let successor =
+        successors.min_by_key(|&node| (!partition.is_in_isr(node), active.is_marked(node)));
+
+    let record = successor.map(|successor| {
+        let mut record = PartitionChangeRecord { leader: successor.0, ..unchanged_record(id) };
+        if !partition.is_in_isr(successor) {
+            let complete = partition.elr.iter().chain(&partition.isr);
+            let mut elr =
+                Vec::from_iter(complete.map(|node| node.0).filter(|id| *id != successor.0));
+            elr.sort_unstable();
+            record.isr = Some(vec![successor.0]);
+            record.eligible_leader_replicas = Some(elr);
+        }
+        record
+    });
+    push_partition_change(proposal, record)
 }
 
 fn election_record(

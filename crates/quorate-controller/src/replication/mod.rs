@@ -71,6 +71,7 @@ mod topics;
 pub(crate) mod unclean_recovery;
 
 pub(crate) use assignment_senders::AssignmentSenders;
+pub(crate) use balancer_moves::hand_over;
 pub(crate) use change_builder::awaited_replicas;
 #[cfg(feature = "raft")]
 pub(crate) use change_builder::node_ids_to_wire;

@@ -41,6 +41,7 @@ mod retried_calls;
 mod scripted_workers;
 mod shards;
 mod shutdown;
+mod sick_nodes;
 mod silent_workers;
 mod stock_logs;
 mod storage_faults;

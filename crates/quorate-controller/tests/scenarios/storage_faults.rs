@@ -164,31 +164,35 @@ fn a_large_copy_may_begin_slowly() {
 }
 
 #[test]
-fn a_broker_whose_storage_hangs_is_fenced_until_the_call_returns() {
+fn a_broker_whose_measurement_hangs_is_fenced_once_a_role_waits_and_until_the_call_returns() {
     let mut store = Store::new("---");
     store.create("t", &[ON_FIRST_THREE], MIB);
-    store.storage(1).stall = 50;
+    store.storage(1).stall = 70;
     store.run(28);
     assert!(!store.is_fenced(1) && store.nodes[&1].warnings.is_empty());
 
-    store.run(6);
-    assert_eq!((store.is_fenced(1), leader(&store, "t")), (true, Some(2)));
+    store.run(20);
+    assert_eq!((store.is_fenced(1), leader(&store, "t")), (false, Some(1)));
     assert_eq!(store.status().hung_brokers, [NodeId(1)]);
     assert!(store.nodes[&1].warnings[0].contains("has not returned from `measure`"));
 
-    store.run(25);
+    store.create("new", &[ON_FIRST_THREE], MIB);
+    store.run(3);
+    assert_eq!((store.is_fenced(1), leader(&store, "t")), (true, Some(2)));
+
+    store.run(28);
     assert!(store.cluster.image().topics().are_all_in_sync());
     assert_eq!(store.status().hung_brokers, []);
 }
 
 #[test]
-fn a_topic_that_hangs_all_storages_fences_only_one_broker() {
+fn a_topic_that_hangs_all_storages_fences_no_broker() {
     let mut store = Store::new("---");
     store.create("older", &[ON_FIRST_THREE; 24], MIB);
     (1..=3).for_each(|id| store.storage(id).hangs_in_assign = true);
     store.create("t", &[ON_FIRST_THREE], MIB);
     store.run(10 * UNTIL_DEAD);
-    assert_eq!((1..=3).filter(|id| store.is_fenced(*id)).count(), 1);
+    assert_eq!((1..=3).filter(|id| store.is_fenced(*id)).count(), 0);
     assert_eq!(store.status().hung_brokers.len(), 3);
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_controller::heartbeat::Sickness;
 use quorate_controller::{BalancerStatus, DiskStatus, RepairStatus, WaitReason};
 use quorate_metadata::MetadataImage;
 use quorate_metadata::balancing::{
@@ -54,6 +55,8 @@ pub fn balancer_problems(
         );
         problems.push(Problem::new(ProblemKind::HungStorage, Some(id), summary));
     }
+    let sick = status.sick_nodes.iter().take(MAX_EXAMPLES);
+    problems.extend(sick.map(|(id, sickness)| sick_node_problem(*id, *sickness)));
     for (&(id, offset), nodes) in status.damaged_entries.iter().take(MAX_EXAMPLES) {
         let brokers =
             Vec::from_iter(nodes.iter().map(|node| format!("broker {node}"))).join(" and ");
@@ -79,6 +82,33 @@ pub fn balancer_problems(
     let full = full.take(MAX_EXAMPLES);
     problems.extend(full.map(|(id, disk)| full_broker_problem(image, *id, disk, shows_names)));
     problems
+}
+
+fn sick_node_problem(id: NodeId, sickness: Sickness) -> Problem {
+    let summary = match sickness {
+        Sickness::UnansweredLeader => format!(
+            "The followers of broker {id} have not answered it, so it hands its partitions over; \
+             check that the other nodes reach its port for peers, and then their disks"
+        ),
+        Sickness::SlowLeader => format!(
+            "The syncs of broker {id} take far longer than those of its followers, so it hands its \
+             partitions over; check its disks"
+        ),
+        Sickness::WrongClock { ahead_ms } => {
+            let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
+            let seconds = ahead_ms.unsigned_abs().saturating_add(500) / 1000;
+            let summary = format!(
+                "The clock of broker {id} is {seconds} s {direction} those of most nodes, whose time \
+                 it uses instead; correct its clock"
+            );
+            return Problem::new(ProblemKind::WrongClock, Some(id), summary);
+        }
+        _ => format!(
+            "Broker {id} has not answered its leaders in time, so they go on without it; check its \
+             disks, its load, and whether it reaches their ports for peers"
+        ),
+    };
+    Problem::new(ProblemKind::SickNode, Some(id), summary)
 }
 
 /// Warns before a broker dies, if the repair could then copy nothing.

@@ -116,6 +116,10 @@ problem_kinds! {
     UnreadableBroker = "unreadableBroker",
     /// A replica of a store has a damaged entry, and no running replica can supply it.
     DamagedEntry = "damagedEntry",
+    /// A running node of a store holds up its partitions, which go on without it.
+    SickNode = "sickNode",
+    /// The clocks of most nodes of a store contradict a node's clock.
+    WrongClock = "wrongClock",
 }
 
 impl ProblemKind {

@@ -30,7 +30,7 @@ pub struct DiskReport {
     /// then. An earlier controller ignores such a report, instead of waiting for its sizes.
     #[field(tag = 0)]
     pub total_bytes_without_sizes: i64,
-    /// Whether one call of the storage has been running for half a minute.
+    /// Whether one call of the storage, or one job of a store, has been running for half a minute.
     #[field(tag = 1)]
     pub is_hung: bool,
     /// The directories that store no entries, because they are out of space.
@@ -39,6 +39,9 @@ pub struct DiskReport {
     /// Whether unfinished copies do not raise the minimum ISR of the broker's leaders.
     #[field(tag = 3)]
     pub commits_while_moving: bool,
+    /// Whether only a measurement hangs, for which no role waits, or only some topics of a store.
+    #[field(tag = 4)]
+    pub is_hang_harmless: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

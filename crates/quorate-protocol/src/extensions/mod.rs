@@ -30,7 +30,7 @@
 //! | 10022 | Fetch, DescribeCluster | [`ConfirmedRead`] |
 //! | 10023 | the response to CallManager | [`ManagerCallStatus`] |
 //! | 10024 | DescribeCluster | [`RegisteredControllers`] |
-//! | 10025 | the request BrokerHeartbeat | [`StoreReport`] |
+//! | 10025 | BrokerHeartbeat | [`StoreReport`], [`ClockError`] |
 //!
 //! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside
 //! Kafka's, because the same code dispatches them: [CallManager](crate::messages::call_manager),
@@ -86,7 +86,7 @@ pub use snapshot::{
     EpochStartData, OffsetAndEpochData, RecoveryPointData, ReplacedLogData, SnapshotEpochs,
     SnapshotRecoveries,
 };
-pub use store_report::{DamagedEntry, DirectoryGeneration, StoreReport};
+pub use store_report::{ClockError, DamagedEntry, DirectoryGeneration, HandOver, StoreReport};
 
 use crate::codec::{Message, RawTaggedField, Reader, UnknownTags};
 

@@ -1,11 +1,11 @@
-//! What the nodes of a store tell the controller about their watermarks and their damaged entries.
+//! What the nodes of a store tell the controller about their disks, their peers and their clocks.
 
 use quorate_types::Uuid;
 
 use super::Extension;
 use crate::codec::{Fields, Message, UnknownTags};
 
-/// The state of a store's disks, in each BrokerHeartbeat request of its nodes.
+/// The state of a store's node, in each of its BrokerHeartbeat requests.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct StoreReport {
@@ -13,18 +13,72 @@ pub struct StoreReport {
     pub generations: Vec<DirectoryGeneration>,
     /// The first few replicas with a damaged entry that no running replica can supply.
     pub damaged: Vec<DamagedEntry>,
+    /// The partitions that another replica should lead, because this node cannot serve them.
+    #[field(tag = 0)]
+    pub hand_overs: Vec<HandOver>,
+    /// The running followers that are outside an ISR of this node, because they have held it up.
+    #[field(tag = 1)]
+    pub stalled_followers: Vec<i32>,
+    /// Whether this node has lately led a partition whose followers have not answered.
+    #[field(tag = 2)]
+    pub is_unanswered: bool,
+    /// Whether this node has lately led a partition that only its own syncs have held up.
+    #[field(tag = 3)]
+    pub is_slow: bool,
+    /// Whether none of its logs has been through a crash since it was last in sync.
+    #[field(tag = 4)]
+    pub is_intact: bool,
+    /// The node's clock, in milliseconds since 1970, or 0 if it has not been read yet.
+    #[field(tag = 5)]
+    pub clock_ms: i64,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }
 
 impl StoreReport {
-    /// The most items of each list that count.
+    /// The most items that count in each list except `hand_overs`.
     pub const MAX_ITEMS: usize = 64;
+
+    /// The most `hand_overs` that count.
+    pub const MAX_HAND_OVERS: usize = 256;
 }
 
 impl Extension for StoreReport {
     const TAG: u32 = 10_025;
-    const MAX_BYTES: usize = 8 * 1024;
+    const MAX_BYTES: usize = 16 * 1024;
+}
+
+/// The response to a [`StoreReport`], once the controller knows the clocks of all running nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct ClockError {
+    /// How far the reported clock is ahead of the median of all nodes' clocks.
+    pub ahead_ms: i64,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl ClockError {
+    /// A clock with a larger error is wrong.
+    pub const TOLERANCE_MS: u64 = 30_000;
+}
+
+impl Extension for ClockError {
+    const TAG: u32 = StoreReport::TAG;
+    const MAX_BYTES: usize = 1024;
+}
+
+/// A leadership that its node offers to another replica.
+#[derive(Debug, Clone, PartialEq, Eq, Fields)]
+pub struct HandOver {
+    /// The partition's topic.
+    pub topic_id: Uuid,
+    /// The partition's index.
+    pub index: i32,
+    /// The epoch in which the node leads.
+    pub leader_epoch: i32,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
 }
 
 /// How often a directory has synced its watermarks. A directory with a lower count is an old copy.

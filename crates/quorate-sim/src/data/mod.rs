@@ -74,6 +74,10 @@
 //! copy. So no write may be lost, no election may raise an alarm, and the partitions must return
 //! and become whole without an operator.
 //!
+//! Then one node's disk becomes slow or hangs, its links fail in one direction, or its clock jumps.
+//! Each partition must serve writes and `Latest` reads again within 2 s, or within 45 s if the sick
+//! node leads it. If one partition hangs on all nodes instead, no node may be fenced.
+//!
 //! The promises about tokens and reads end for a write that an election has [lost](LostWrites). A
 //! leader without which an election was forced may also serve stale reads.
 //!

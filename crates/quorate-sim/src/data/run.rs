@@ -252,6 +252,7 @@ impl<R: Replication> Workload for DataSimulation<R> {
             self.compare_replicas()?;
             if is_safe {
                 self.if_store(DataSimulation::run_disk_faults)?;
+                self.if_store(DataSimulation::run_sick_node)?;
             }
         }
         self.if_store(DataSimulation::wait_for_responses)

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `7.segment` | the segment with the number 7 |
 //! | `3-7.range` | nothing; the name says that the log consists of the segments 3 to 7 |
+//! | `3.header` | a copy of the first segment's header, which nothing else could rebuild in a trimmed log |
 //! | `summary` | the header that the next segment would have had at the last clean stop |
 //! | `damaged` | nothing; a release without watermarks has found damage, which is no torn write |
 //! | `salvage` | nothing; an operator creates it to keep the readable prefix of a damaged log |
@@ -25,7 +26,7 @@ use quorate_types::TopicId;
 
 use super::records::RecordReader;
 use crate::codec::PutField;
-use crate::io_errors::{classify, lacks_descriptor};
+use crate::io_errors::{catch_damage, classify, lacks_descriptor};
 use crate::watermarks;
 
 /// A copy skips unreadable bytes in blocks of this size.
@@ -38,6 +39,7 @@ const MAX_COPY_BYTES: u64 = 160 << 20;
 pub(crate) enum LogFile {
     Segment(u64),
     Range(u64, u64),
+    Header(u64),
     Summary,
     Damaged,
     Salvage,
@@ -55,6 +57,7 @@ impl LogFile {
         let number = |text: &str| text.parse::<u64>().ok().filter(|number| *number < 1 << 62);
         let file = match suffix.split_once('.') {
             Some((text, "segment")) => LogFile::Segment(number(text)?),
+            Some((text, "header")) => LogFile::Header(number(text)?),
             Some((range, "range")) => {
                 let (first, last) = range.split_once('-')?;
                 LogFile::Range(number(first)?, number(last)?)
@@ -75,6 +78,7 @@ impl LogFile {
         match self {
             LogFile::Segment(number) => format!("{partition}.{number}.segment"),
             LogFile::Range(first, last) => format!("{partition}.{first}-{last}.range"),
+            LogFile::Header(number) => format!("{partition}.{number}.header"),
             LogFile::Summary => format!("{partition}.summary"),
             LogFile::Damaged => format!("{partition}.damaged"),
             LogFile::Salvage => format!("{partition}.salvage"),
@@ -233,11 +237,11 @@ impl LogFiles {
         let file = self.open(name, OpenMode::Write)?;
         self.existing.insert(name);
 
-        let mut stored = vec![0; bytes.len()];
-        let written = file.write_at(position, bytes);
-        if written.and_then(|()| read_full(&*file, position, &mut stored)).is_ok()
-            && stored == bytes
-        {
+        let has_bytes = |file: &dyn VfsFile| {
+            let mut stored = vec![0; bytes.len()];
+            read_full(file, position, &mut stored).is_ok() && stored == bytes
+        };
+        if file.write_at(position, bytes).is_ok() && has_bytes(&*file) {
             file.sync().map_err(|error| self.failure(name, error))?;
             return self.sync_directory();
         }
@@ -249,7 +253,36 @@ impl LogFiles {
             copy.extend(read_readable(&*file, copy.len() as u64, file.len()?)?);
             replace_file(&*self.vfs, &self.path(name), &copy)
         };
-        copy().map_err(|error| self.error(name, error))
+        copy().map_err(|error| self.error(name, error))?;
+        if !has_bytes(&*self.open(name, OpenMode::Read)?) {
+            return Err(self.damage(name, "its mended bytes cannot be read, even in a new file"));
+        }
+        Ok(())
+    }
+
+    /// Restores the header of the first segment from its copy, or else that copy from the header.
+    pub(super) fn mirror_first_header(&mut self, first: u64) -> io::Result<()> {
+        let copies = self.existing.range(LogFile::Header(0)..=LogFile::Header(u64::MAX)).copied();
+        for outdated in Vec::from_iter(copies.filter(|copy| *copy != LogFile::Header(first))) {
+            self.remove(outdated)?;
+        }
+        if first == 0 {
+            return Ok(());
+        }
+
+        let read = |name| catch_damage(self.read_file(name, first, RecordReader::read_raw_header));
+        match (read(LogFile::Segment(first))?, read(LogFile::Header(first))?) {
+            // A trim must work on a full disk too.
+            (Ok(header), copy) if copy.as_ref().ok() != Some(&header) => {
+                let _ = self.create(LogFile::Header(first), &header).and_then(|copy| copy.sync());
+                Ok(())
+            }
+            (Err(damage), Ok(copy)) => {
+                tracing::warn!("{damage}; its header is restored from a copy");
+                self.overwrite(first, 0, &copy)
+            }
+            _ => Ok(()),
+        }
     }
 
     fn unused_kept_file(&self, number: u64) -> LogFile {
@@ -340,7 +373,7 @@ impl LogFiles {
     }
 
     /// An error that is never temporary, such as that of a sync.
-    fn failure(&self, file: LogFile, error: io::Error) -> io::Error {
+    pub(super) fn failure(&self, file: LogFile, error: io::Error) -> io::Error {
         self.error(file, io::Error::other(error))
     }
 

@@ -56,6 +56,7 @@ impl SegmentLog {
     /// Keeps all segments, so that the partition's next log begins empty. Returns the files that
     /// are left, which this log must not use any more.
     pub(crate) fn keep_everything(&mut self) -> io::Result<LogFiles> {
+        self.abandon_files();
         self.note_kept_files(self.watermark.get().committed.end());
         self.watermark.update_durably(|watermark| {
             let Watermark { kept_until, .. } = *watermark;
@@ -70,7 +71,7 @@ impl SegmentLog {
             }
         }
         self.files.sync_directory()?;
-        Ok(self.files())
+        Ok(self.files.clone())
     }
 
     /// Counts the kept files, and the rest of a log that is only a prefix.

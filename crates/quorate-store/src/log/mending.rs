@@ -87,8 +87,11 @@ impl SegmentLog {
 
     /// Reads each damaged segment on up to its next hole. Headers are mended on the way.
     pub(crate) fn find_holes(&mut self) -> io::Result<()> {
+        self.flush()?;
         if self.rest.is_some() {
             self.load(Some(self.tail.clone()))?;
+        } else {
+            self.files.mirror_first_header(self.first_number())?;
         }
 
         for number in Vec::from_iter(self.damaged.get_mut().keys().copied()) {
@@ -173,7 +176,7 @@ impl SegmentLog {
     pub(crate) fn scrub(&self, from: Offset, max_bytes: usize) -> io::Result<(Offset, usize)> {
         let mut from = from.max(self.start().offset);
         let mut bytes = 0;
-        while from < self.end() && bytes < max_bytes {
+        while !self.has_in_memory(from) && bytes < max_bytes {
             let segment = self.segment_of(from);
             let mut entries = Vec::new();
             let mut result = self.read_segment(segment, from, max_bytes - bytes, &mut entries);
@@ -189,6 +192,6 @@ impl SegmentLog {
                 return Ok((self.end_of_segment(segment.number), bytes));
             }
         }
-        Ok((from, bytes))
+        Ok((if self.has_in_memory(from) { self.end() } else { from }, bytes))
     }
 }

@@ -1,4 +1,4 @@
-//! The log of a replica: segments of checksummed records, with no copy of them in memory.
+//! The log of a replica: segments of checksummed records. Only its newest entries are in memory.
 //!
 //! # Crash rules
 //! 1. A segment is synced before the next one begins, so only the last segment can be torn.
@@ -81,6 +81,10 @@ pub struct SegmentLog {
     max_segment_bytes: u64,
 
     unsynced: Option<Arc<UnsyncedFile>>,
+    /// The last entries of the tail. They stay until they are synced and committed, because the
+    /// file may not have them yet, and the followers are about to fetch them.
+    recent: VecDeque<LogEntry>,
+    appended_bytes: usize,
     synced_end: Offset,
     has_unsynced_names: bool,
     closed_end: Option<Offset>,
@@ -94,6 +98,11 @@ pub struct SegmentLog {
 impl SegmentLog {
     pub(crate) fn history(&self) -> &LogHistory {
         &self.tail.history
+    }
+
+    /// The bytes of all appends of this process, whatever has been trimmed since.
+    pub(crate) fn appended_bytes(&self) -> usize {
+        self.appended_bytes
     }
 
     pub(crate) fn sizes(&self) -> Arc<LogSizes> {
@@ -145,6 +154,7 @@ impl SegmentLog {
     /// Raises the watermark, which the next flush stores.
     pub(crate) fn store_high_watermark(&mut self, high_watermark: Offset) {
         let end = high_watermark.min(self.synced_end);
+        self.forget_entries_before(end);
         let first_segment = self.first_number();
         let stored = self.watermark.get();
         let has_grown = end > stored.committed.end().offset;
@@ -158,14 +168,37 @@ impl SegmentLog {
         }
     }
 
+    fn forget_entries_before(&mut self, end: Offset) {
+        debug_assert!(end <= self.synced_end, "an entry is neither in memory nor in its file");
+        while self.recent.pop_front_if(|entry| entry.end <= end).is_some() {}
+        if self.recent.is_empty() {
+            self.recent = VecDeque::new();
+        }
+    }
+
+    /// The first entry that this process has appended and not synced, if there is one.
+    pub(crate) fn droppable_from(&self) -> Option<Offset> {
+        Some(self.recent.front()?.offset.max(self.synced_end)).filter(|from| *from < self.end())
+    }
+
+    pub(crate) fn segment_numbers(&self) -> (u64, u64) {
+        (self.first_number(), self.tail.number)
+    }
+
+    /// Whether a read from this offset needs no file.
+    pub(crate) fn has_in_memory(&self, from: Offset) -> bool {
+        from >= self.recent.front().map_or(self.end(), |first| first.offset)
+    }
+
     /// Rule 6.
     fn lower_watermark(&mut self, end: Offset) -> io::Result<()> {
         let committed = self.tail.history.epochs.up_to(end, MAX_EPOCHS);
         self.watermark.update_durably(|watermark| watermark.committed = committed)
     }
 
-    /// The files, which the log must not use any more.
-    pub(crate) fn files(&self) -> LogFiles {
+    /// The files, which the log and its running sync change no more.
+    pub(crate) fn abandon_files(&self) -> LogFiles {
+        self.unsynced.iter().for_each(|file| file.abandon());
         self.files.clone()
     }
 
@@ -217,21 +250,28 @@ impl SegmentLog {
     }
 
     /// The job that makes the current entries durable, unless they are.
-    pub(crate) fn begin_sync(&mut self) -> io::Result<Option<LogSync>> {
+    pub(crate) fn begin_sync(&mut self) -> Option<LogSync> {
         if self.synced_end == self.end() || self.rest.is_some() {
-            return Ok(None);
+            return None;
         }
-        let directory = (self.files.vfs.clone(), self.files.directory.clone());
-        Ok(Some(LogSync {
-            file: self.open_tail()?,
+        Some(LogSync {
+            file: self.unsynced_tail(),
             end: self.end(),
-            bytes: self.tail.bytes,
-            directory: self.has_unsynced_names.then_some(directory),
-        }))
+            directory: self.has_unsynced_names.then(|| self.files.directory.clone()),
+        })
+    }
+
+    /// Writes the appended entries to their file, without a sync.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn flush(&self) -> io::Result<()> {
+        self.unsynced.as_ref().map_or(Ok(()), |file| file.write())
     }
 
     pub(crate) fn complete_sync(&mut self, FinishedSync(sync): FinishedSync) {
-        // A truncation closes the file. The offsets of an earlier sync may name other entries now.
+        // A truncation replaces the file. The offsets of an earlier sync may name other entries
+        // now.
         if !self.unsynced.as_ref().is_some_and(|file| Arc::ptr_eq(file, &sync.file)) {
             return;
         }
@@ -242,12 +282,6 @@ impl SegmentLog {
         if self.synced_end == self.end() {
             self.unsynced = None;
         }
-    }
-
-    /// Closes the last segment if only the sync of the directory is missing. That sync needs a
-    /// descriptor, and the logs that wait for it could otherwise hold all descriptors for ever.
-    pub(crate) fn close_if_synced(&mut self) {
-        self.unsynced.take_if(|file| file.is_synced(self.tail.bytes));
     }
 
     /// Saves the next start the scan of the last segment. The summary is not synced, because a
@@ -300,33 +334,13 @@ impl SegmentLog {
         self.finished.get(count.saturating_sub(1)).copied().unwrap_or(self.tail.segment())
     }
 
-    fn open_tail(&mut self) -> io::Result<Arc<UnsyncedFile>> {
-        if let Some(file) = &self.unsynced {
-            return Ok(file.clone());
-        }
-
+    fn unsynced_tail(&mut self) -> Arc<UnsyncedFile> {
         assert!(self.rest.is_none(), "a log changes while it is only a prefix");
         let name = LogFile::Segment(self.tail.number);
-        let file = self.files.open(name, OpenMode::Write)?;
         self.has_unsynced_names |= self.files.existing.insert(name);
-        let bytes = file.len().map_err(|error| self.files.error(name, error))?;
-        if bytes != self.tail.bytes {
-            let problem = format!("it has {bytes} bytes instead of {}", self.tail.bytes);
-            return Err(self.files.damage(name, problem));
-        }
-        Ok(self
-            .unsynced
-            .insert(Arc::new(UnsyncedFile::new(file, self.files.path(name), bytes)))
-            .clone())
-    }
-
-    /// Rule 4.
-    fn cut_tail(&mut self, bytes: u64) -> io::Result<()> {
-        assert!(bytes <= self.tail.bytes, "a cut would extend a segment");
-        let tail = self.open_tail()?;
-        let name = LogFile::Segment(self.tail.number);
-        tail.file.truncate(bytes).map_err(|error| self.files.error(name, error))?;
-        tail.sync(bytes)
+        let new =
+            || UnsyncedFile::new(self.files.vfs.clone(), self.files.path(name), self.tail.bytes);
+        self.unsynced.get_or_insert_with(|| Arc::new(new())).clone()
     }
 
     /// Renames the range. The caller syncs the directory.
@@ -344,8 +358,8 @@ impl SegmentLog {
         let range = LogFile::Range(self.first_number(), self.tail.number);
         if !self.files.existing.contains(&range) {
             // Without a range, a segment after the first one would show that the range was lost.
-            self.open_tail()?;
-            self.unsynced = None;
+            self.files.open(LogFile::Segment(0), OpenMode::Write)?;
+            self.files.existing.insert(LogFile::Segment(0));
             self.files.sync_directory()?;
             self.files.create(range, &[])?;
             self.files.sync_directory()?;
@@ -357,8 +371,8 @@ impl SegmentLog {
         let bytes = header.encode(&history, self.files.checksum_seed(number));
         let name = LogFile::Segment(number);
         let length = bytes.len() as u64;
-        UnsyncedFile::new(self.files.create(name, &bytes)?, self.files.path(name), 0)
-            .sync(length)?;
+        let synced = self.files.create(name, &bytes)?.sync();
+        synced.map_err(|error| self.files.failure(name, error))?;
         self.files.sync_directory()?;
         self.set_range(first, number)?;
 
@@ -371,7 +385,10 @@ impl SegmentLog {
     }
 
     fn delete_excluded_segments(&mut self) -> io::Result<()> {
-        self.remove_excluded_segments(false)
+        // The first copy shares the sync of the directory. The second one is for a full disk.
+        self.files.mirror_first_header(self.first_number())?;
+        self.remove_excluded_segments(false)?;
+        self.files.mirror_first_header(self.first_number())
     }
 
     /// Rule 2. Makes the range durable, and deletes or keeps the segments outside it.
@@ -426,10 +443,7 @@ impl SegmentLog {
     ) -> io::Result<()> {
         let (mut offset, position) = self.locate(segment, from)?;
         let name = LogFile::Segment(segment.number);
-        let file = match self.unsynced.as_ref().filter(|_| segment.number == self.tail.number) {
-            Some(tail) => tail.file.clone(),
-            None => self.files.open(name, OpenMode::Read)?,
-        };
+        let file = self.files.open(name, OpenMode::Read)?;
 
         let mut reader =
             RecordReader::new(file, segment.bytes, self.files.checksum_seed(segment.number));
@@ -438,7 +452,9 @@ impl SegmentLog {
         reader.chunk_bytes = max_bytes.saturating_add(skipped_bytes).max(reader.chunk_bytes);
 
         let mut bytes = 0;
-        while entries.is_empty() || (bytes < max_bytes && !reader.is_at_end()) {
+        let is_in_file = |offset| !self.has_in_memory(offset);
+        while entries.is_empty() || (bytes < max_bytes && !reader.is_at_end() && is_in_file(offset))
+        {
             let end = LogPosition { offset, ..segment.start };
             let entry = reader.read_entry(end).map_err(|error| self.files.error(name, error))?;
             offset = entry.end;
@@ -487,6 +503,17 @@ impl ReplicaLog for SegmentLog {
 
     /// Damage ends the result early, or is a temporary error, because the log is then mended.
     fn read(&self, from: Offset, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
+        if let Some(first) = self.recent.front().filter(|first| first.offset <= from) {
+            let mut bytes = 0;
+            let entries =
+                self.recent.iter().skip((from - first.offset) as usize).take_while(|entry| {
+                    let is_wanted = bytes < max_bytes.max(1);
+                    bytes += ENTRY_OVERHEAD + entry.data.len();
+                    is_wanted
+                });
+            return Ok(entries.cloned().collect());
+        }
+
         let segment = self.segment_of(from);
         let mut entries = Vec::new();
         let result = self.read_segment(segment, from, max_bytes, &mut entries);
@@ -509,20 +536,22 @@ impl ReplicaLog for SegmentLog {
         }
 
         let (bytes, header_bytes) = self.tail.encode(&self.files, entries);
-        if let Err(error) = self.open_tail()?.file.write_at(self.tail.bytes, &bytes) {
-            // A refused append leaves nothing, because the next entries get the same offsets.
-            self.cut_tail(self.tail.bytes).map_err(io::Error::other)?;
-            self.unsynced.take_if(|_| self.synced_end == self.tail.history.end().offset);
-            return Err(self.files.error(LogFile::Segment(self.tail.number), error));
-        }
+        self.sizes.segments.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        self.appended_bytes = self.appended_bytes.wrapping_add(bytes.len());
+        self.unsynced_tail().append(bytes.into());
 
         self.tail.bytes += header_bytes;
         entries.iter().for_each(|entry| self.tail.add(entry));
-        self.sizes.segments.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        self.recent.extend(entries.iter().cloned());
         Ok(())
     }
 
     fn truncate(&mut self, end: Offset) -> io::Result<()> {
+        // The cut syncs what stays, so entries that have found no room need not be written first.
+        if self.droppable_from() != Some(end) {
+            self.sync()?;
+        }
+
         // The scan also restores the writers' earlier ids.
         let segment = self.segment_of(end);
         let scan = Scan::new(&self.files, segment.number).and_then(|mut scan| {
@@ -530,7 +559,6 @@ impl ReplicaLog for SegmentLog {
             bad.map_or(Ok(scan), |bad| Err(bad.error))
         });
         let tail = scan.map_err(|error| self.note_damage(segment.number, error))?;
-        self.sync()?;
 
         // After a crash, the watermark may not show all that is committed.
         let cuts_commits = end < self.watermark.get().committed.end().offset;
@@ -548,24 +576,23 @@ impl ReplicaLog for SegmentLog {
             self.files.remove(LogFile::Summary)?;
         }
         self.files.sync_directory()?;
-        self.open_tail()?;
 
-        // The log changes from here on, so no error is temporary.
+        // The log changes from here on, so no error is temporary. Rule 4.
+        self.unsynced.take().inspect(|file| file.abandon());
+        self.recent.clear();
         let mut change = || {
             if segment.number < self.tail.number {
                 self.set_range(self.first_number(), segment.number)?;
                 self.finished.retain(|finished| finished.number < segment.number);
                 self.tail.number = segment.number;
                 self.tail.bytes = segment.bytes;
-                self.unsynced = None;
                 self.remove_excluded_segments(keeps_bytes)?;
             }
-            self.cut_tail(tail.bytes)
+            self.files.truncate(LogFile::Segment(segment.number), tail.bytes)
         };
         change().map_err(io::Error::other)?;
 
         self.tail = tail;
-        self.unsynced = None;
         self.synced_end = self.end();
         self.damaged.get_mut().values_mut().for_each(|scan| *scan = None);
         self.on_segments_changed();
@@ -573,9 +600,10 @@ impl ReplicaLog for SegmentLog {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        if let Some(sync) = self.begin_sync()? {
+        if let Some(sync) = self.begin_sync() {
             self.complete_sync(sync.run()?);
         }
+        self.forget_entries_before(self.synced_end);
         Ok(())
     }
 
@@ -607,6 +635,11 @@ impl ReplicaLog for SegmentLog {
         }
         self.begin_segment(history, self.tail.number + 1)?;
         let removed = self.remove_excluded_segments(cuts_commits);
-        removed.and_then(|()| self.measure_other_files()).map_err(io::Error::other)
+        removed.and_then(|()| self.measure_other_files()).map_err(io::Error::other)?;
+
+        // The reset is done, and the next start makes the copy if this attempt fails.
+        let copied = self.files.mirror_first_header(self.tail.number);
+        let _ = copied.and_then(|()| self.files.sync_directory());
+        Ok(())
     }
 }

@@ -149,6 +149,17 @@ impl RecordReader {
         })
     }
 
+    /// The bytes of a valid header and its history, at the beginning of the file.
+    pub(super) fn read_raw_header(&mut self) -> io::Result<Bytes> {
+        let start = self.read_header()?.start;
+        self.read_history(start)?;
+
+        let length = self.position as usize;
+        self.seek(0);
+        self.fill(length)?;
+        Ok(self.buffer.slice(..length))
+    }
+
     /// Reads the entry that must continue a log at `end`.
     pub(super) fn read_entry(&mut self, end: LogPosition) -> io::Result<LogEntry> {
         self.read_record(|mut data| {

@@ -51,6 +51,8 @@ impl SegmentLog {
             sizes: Default::default(),
             max_segment_bytes: u64::MAX,
             unsynced: None,
+            recent: VecDeque::new(),
+            appended_bytes: 0,
             synced_end: Offset::ZERO,
             // A killed process can leave entries and names that only the page cache has.
             has_unsynced_names: closed_end.is_none(),
@@ -71,6 +73,7 @@ impl SegmentLog {
     /// Reads the log as far as possible. `known` is an earlier scan of the same files.
     pub(super) fn load(&mut self, known: Option<Scan>) -> io::Result<()> {
         let (first, last) = self.files.range().unwrap_or_default();
+        self.files.mirror_first_header(first)?;
         let summary = read_summary(&self.files, last);
         let summarized_end = summary.as_ref().map_or(Offset::ZERO, |summary| summary.end().offset);
         let size = self.files.size(LogFile::Segment(last))?;
@@ -126,7 +129,7 @@ impl SegmentLog {
         };
         self.on_segments_changed();
         if self.rest.is_none() {
-            self.delete_excluded_segments()?;
+            self.remove_excluded_segments(false)?;
         } else if self.synced_end < self.end() {
             self.files.sync(LogFile::Segment(self.tail.number))?;
             self.synced_end = self.end();

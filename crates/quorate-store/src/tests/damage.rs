@@ -96,7 +96,7 @@ impl Cluster {
     }
 
     fn progress(&mut self, node: i32) -> ReplicaProgress {
-        self.node(node).storage.replicas().progress().remove(0)
+        self.node(node).storage.replicas().progress(Duration::ZERO).remove(0)
     }
 }
 
@@ -331,6 +331,30 @@ fn a_rebuild_keeps_the_old_files_until_it_is_in_sync_or_needs_their_room() {
         }
         cluster.advance(10);
         assert_eq!(cluster.files_named(B, ".stray"), []);
+    }
+}
+
+#[test]
+fn the_first_header_of_a_trimmed_log_is_restored_from_its_copy() {
+    for (is_running, is_deleted) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut cluster = written(1000);
+        let replicas = cluster.node(A).storage.replicas();
+        replicas.with_replica(partition(), |replica| replica.trim(Offset(10)).unwrap());
+        let start = cluster.progress(A).start;
+        let intact = cluster.files_named(A, ".segment");
+
+        let (path, _) = cluster.find(A, start.0 as u64);
+        match is_deleted {
+            true => cluster.node(A).files.remove(&path).unwrap(),
+            false => cluster.flip(A, &path, 20),
+        }
+        if !is_running {
+            cluster.restart(A);
+        }
+        cluster.advance(3000);
+        assert!(cluster.files_named(A, ".segment") == intact, "{is_running} {is_deleted}");
+        assert_eq!((cluster.progress(A).start, cluster.progress(A).end), (start, Offset(40)));
+        assert!(cluster.node(A).directory.is_intact());
     }
 }
 

@@ -49,7 +49,8 @@ fn current_format() -> String {
 
     let mut text = String::new();
     for (path, bytes) in cluster.node(A).files.files() {
-        if !is_watermarks(&path) {
+        // The copy of a header has no format of its own.
+        if !is_watermarks(&path) && path.extension() != Some("header".as_ref()) {
             line(&mut text, path.display(), &bytes);
         }
     }

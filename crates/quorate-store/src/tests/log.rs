@@ -58,7 +58,8 @@ pub(super) fn read_all(log: &SegmentLog) -> (Vec<LogEntry>, Option<io::Error>) {
     (entries, None)
 }
 
-/// A synced log of several segments, whose first segment is trimmed.
+/// A synced log of several segments, whose first segment is trimmed. As in 0.2.0, its first
+/// header has no copy.
 fn written_log(count: i64) -> (MemVfs, Vec<LogEntry>) {
     let disk = MemVfs::new();
     let mut log = open(&disk, true).unwrap();
@@ -67,7 +68,13 @@ fn written_log(count: i64) -> (MemVfs, Vec<LogEntry>) {
     }
     log.trim(LogPosition { offset: Offset(4), last_epoch: Some(LeaderEpoch(0)) }).unwrap();
     log.sync().unwrap();
+    disk.remove(&log.abandon_files().path(LogFile::Header(1))).unwrap();
     (disk, read_all(&log).0)
+}
+
+fn write_one_entry(disk: &MemVfs) {
+    let mut log = open(disk, true).unwrap();
+    log.append(&[entry(Offset(0), 0, 1)]).and_then(|()| log.flush()).unwrap();
 }
 
 fn salvage(disk: &MemVfs) -> SegmentLog {
@@ -156,7 +163,7 @@ fn after_a_crash_a_hole_before_valid_records_is_cut_and_quarantined() {
     let disk = MemVfs::new();
     let mut log = open(&disk, true).unwrap();
     let entries = [0, 1, 2].map(|offset| entry(Offset(offset), 0, 10));
-    log.append(&entries).unwrap();
+    log.append(&entries).and_then(|()| log.flush()).unwrap();
     let (path, bytes) = disk.files().remove(0);
     disk.open(&path, OpenMode::Write).unwrap().write_at(bytes.len() as u64 - 80, &[0; 8]).unwrap();
     let damaged = disk.files();
@@ -265,7 +272,7 @@ fn a_summary_replaces_the_scan_until_its_entries_are_cut() {
 #[test]
 fn a_later_format_is_neither_cut_nor_taken_for_damage() {
     let disk = MemVfs::new();
-    open(&disk, true).unwrap().append(&[entry(Offset(0), 0, 1)]).unwrap();
+    write_one_entry(&disk);
     let body = [0, 2, 7];
     let covered = [&partition().topic.0.as_bytes()[..], &[0; 12], &body].concat();
     let record = [&3u32.to_be_bytes()[..], &crc32c::crc32c(&covered).to_be_bytes(), &body].concat();
@@ -288,8 +295,8 @@ fn the_next_process_does_not_find_what_a_failed_sync_has_not_written() {
 #[test]
 fn the_segment_of_another_partition_is_damage() {
     let disk = MemVfs::new();
-    open(&disk, true).unwrap().append(&[entry(Offset(0), 0, 1)]).unwrap();
-    let mut files = open(&disk, false).unwrap().files();
+    write_one_entry(&disk);
+    let mut files = open(&disk, false).unwrap().abandon_files();
     let own = files.path(LogFile::Segment(0));
     files.partition.index += 1;
     disk.rename(&own, &files.path(LogFile::Segment(0))).unwrap();
@@ -301,7 +308,7 @@ fn the_segment_of_another_partition_is_damage() {
 
 #[test]
 fn a_log_that_is_shorter_than_at_its_clean_stop_is_suspect() {
-    let mut files = open(&MemVfs::new(), true).unwrap().files();
+    let mut files = open(&MemVfs::new(), true).unwrap().abandon_files();
     let log = SegmentLog::open(&mut files, empty_watermark(), Some(Offset(1))).unwrap();
     assert_eq!(log.trust(), watermarks::LogTrust::Suspect);
 }
@@ -309,8 +316,8 @@ fn a_log_that_is_shorter_than_at_its_clean_stop_is_suspect() {
 #[test]
 fn a_truncation_waits_until_a_shortened_segment_is_mended() {
     let (disk, _) = written_log(14);
-    let mut log = open(&disk, true).unwrap();
     let (path, bytes) = disk.files().remove(1);
+    let mut log = open(&disk, true).unwrap();
     disk.open(&path, OpenMode::Write).unwrap().truncate(bytes.len() as u64 - 2 * 81).unwrap();
 
     assert_eq!(log.truncate(Offset(7)).unwrap_err().kind(), ResourceBusy);

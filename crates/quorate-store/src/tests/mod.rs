@@ -3,6 +3,7 @@
 mod damage;
 mod formats;
 mod log;
+mod sick_nodes;
 mod stories;
 mod writers;
 
@@ -143,6 +144,7 @@ struct Cluster {
     /// The messages from the first node to the second one wait.
     blocked: BTreeSet<(i32, i32)>,
     responses: BTreeMap<u64, Outcome>,
+    callers: BTreeMap<u64, StoreCaller>,
     request_count: u64,
     epoch: i32,
     configs: ConfigValues,
@@ -161,6 +163,7 @@ impl Cluster {
             history: Vec::new(),
             blocked: BTreeSet::new(),
             responses: BTreeMap::new(),
+            callers: BTreeMap::new(),
             request_count: 0,
             epoch: -1,
             configs: ConfigValues::default(),
@@ -223,7 +226,9 @@ impl Cluster {
     fn send(&mut self, to: i32, request: StoreRequest) -> u64 {
         self.request_count += 1;
         let number = self.request_count;
-        self.node(to).core.request(number, partition(), request);
+        let (now, caller) = (self.now, StoreCaller::new(number));
+        self.callers.insert(number, caller.clone());
+        self.node(to).core.request(now, caller, partition(), request);
         number
     }
 
@@ -328,7 +333,7 @@ impl Cluster {
 
         let can_run = |job: &StoreJob| !node.is_disk_slow || !job.is_sync();
         let job = node.jobs.iter().position(can_run).and_then(|index| node.jobs.remove(index));
-        job.map(|job| node.core.on_job_done(job.run())).is_some()
+        job.map(|job| node.core.on_job_done(self.now, job.run())).is_some()
     }
 
     fn deliver(&mut self) -> bool {

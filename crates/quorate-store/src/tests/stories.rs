@@ -52,6 +52,7 @@ fn entries_that_a_killed_process_or_a_former_leader_has_not_synced_are_not_ackno
         cluster.node(A).is_disk_slow = true;
         cluster.write(A, id(1, 1), "x");
         if is_killed {
+            cluster.log(A, |log| log.flush().unwrap());
             cluster.kill(A);
             cluster.node(A).is_disk_slow = true;
         }
@@ -75,7 +76,7 @@ fn a_sync_does_not_count_for_what_was_appended_after_it_began() {
     // The retry waits for the empty entry that the new leader appends after that sync.
     cluster.elect(&[B]);
     let writes = [cluster.write(B, id(1, 1), "x"), cluster.write(B, id(2, 1), "y")];
-    cluster.node(B).core.on_job_done(early);
+    cluster.node(B).core.on_job_done(MonoTime::ZERO, early);
     cluster.advance(100);
     assert!(writes.iter().all(|write| cluster.is_waiting(*write)));
 
@@ -100,7 +101,7 @@ fn a_sync_does_not_count_across_a_truncation() {
     cluster.advance(100);
     assert_eq!(cluster.log(A, |log| log.epoch_at(Offset(0))), Some(LeaderEpoch(1)));
 
-    cluster.node(A).core.on_job_done(early);
+    cluster.node(A).core.on_job_done(MonoTime::ZERO, early);
     cluster.advance(100);
     assert!(cluster.is_waiting(write));
     cluster.heal();
@@ -120,7 +121,7 @@ fn a_failed_sync_fails_the_directory_and_is_not_repeated() {
     let second = replicas.with_replica(partition(), |it| it.complete_sync(|log| log.sync()));
     assert!(second.unwrap().is_err());
 
-    cluster.node(B).core.on_job_done(failed);
+    cluster.node(B).core.on_job_done(MonoTime::ZERO, failed);
     cluster.heal();
     assert!(cluster.is_waiting(write) && cluster.node(B).directory.has_failed());
 }
@@ -439,24 +440,26 @@ fn copies_take_turns_and_in_sync_replicas_do_not_wait_for_them() {
 }
 
 #[test]
-fn a_write_that_finds_no_room_leaves_nothing() {
+fn a_batch_that_finds_no_room_waits_for_it_and_later_writes_are_refused() {
     let mut cluster = Cluster::new(&[A]);
     cluster.commit(A, id(1, 1), "x");
     let files = cluster.node(A).files.clone();
-    files.set_space_left(Some(100));
-    let writes =
-        [2, 3].map(|writer| cluster.send(A, StoreRequest::Write(id(writer, 1), "y".into())));
-    cluster.settle();
-    assert_eq!(
-        writes.map(|write| cluster.error(write).unwrap()),
-        [(); 2].map(|()| StoreError::OutOfSpace)
-    );
+    let before = files.files().remove(0);
+    files.set_space_left(Some(10));
+
+    let writes = [(2, "y"), (3, "z")].map(|(writer, data)| cluster.write(A, id(writer, 1), data));
+    cluster.advance(1000);
+    assert!(cluster.is_waiting(writes[0]));
+    assert_eq!(cluster.error(writes[1]), Some(StoreError::OutOfSpace));
     assert_eq!(cluster.latest(A), ["x"]);
+    assert_eq!(files.files()[0], before, "a part of the batch has stayed");
 
     files.set_space_left(None);
-    cluster.kill(A);
+    cluster.advance(300);
+    cluster.token(writes[0]);
+    cluster.cut_power(A);
     cluster.elect(&[A]);
-    assert_eq!(cluster.latest(A), ["x"]);
+    assert_eq!(cluster.latest(A), ["x", "y"]);
 }
 
 #[test]

@@ -13,11 +13,12 @@ fn id_at(writer: usize, sequence: u64, time: i64) -> WriteId {
 struct Log {
     writers: Writers,
     end: Offset,
+    steady_since: WallTime,
 }
 
 impl Log {
     fn write(&mut self, id: WriteId, now: i64) -> Result<Offset, StoreError> {
-        if let Some(offset) = self.writers.find(id, WallTime(now))? {
+        if let Some(offset) = self.writers.find(id, WallTime(now), self.steady_since)? {
             return Ok(offset);
         }
         self.writers.apply(self.end, &encode_write(id, WallTime(now), b""));
@@ -91,6 +92,31 @@ fn a_write_that_a_fast_clock_has_stamped_keeps_no_other_writer_in_the_table() {
     (1..1000).for_each(|writer| _ = log.write(id_at(writer, 1, 0), 0).unwrap());
     log.write(id_at(1000, 1, 5 * MINUTE), 5 * MINUTE).unwrap();
     assert!(log.encoded().len() < 60 * MIN_WRITERS);
+}
+
+#[test]
+fn a_forgotten_id_in_the_future_refuses_no_new_writer_and_no_retry_is_stored_twice() {
+    const DAY: i64 = 24 * 60 * MINUTE;
+    let mut log = Log::default();
+    let mut writers = 0..;
+    let mut fill = |log: &mut Log, now| {
+        let ids = writers.by_ref().take(2 * MIN_WRITERS).map(|writer| id_at(writer, 1, now));
+        let ids = Vec::from_iter(ids);
+        ids.iter().for_each(|id| _ = log.write(*id, now).unwrap());
+        ids[0]
+    };
+
+    // All clocks are a day ahead for six minutes.
+    let [before, ahead, _] = [0, DAY, DAY + 6 * MINUTE].map(|now| fill(&mut log, now));
+    log.steady_since = WallTime(7 * MINUTE);
+    let after = fill(&mut log, 7 * MINUTE + 1);
+    assert_eq!(log.write(before, 8 * MINUTE), Err(StoreError::IdTooOld));
+    assert_eq!(log.write(ahead, 8 * MINUTE), Err(StoreError::IdInFuture));
+
+    // The table goes on forgetting, although its time of the forgotten ids cannot show that.
+    fill(&mut log, 13 * MINUTE);
+    assert_eq!(log.write(after, 13 * MINUTE), Err(StoreError::IdTooOld));
+    assert_eq!(log.write(ahead, DAY + MINUTE), Err(StoreError::IdTooOld));
 }
 
 #[test]

@@ -204,10 +204,11 @@ impl Watermarks {
         self.table.lock().scrub
     }
 
+    /// All pages are written again, which also heals damage to the files.
     pub(crate) fn set_scrub_position(&self, position: ScrubPosition) {
         let mut table = self.table.lock();
         if std::mem::replace(&mut table.scrub, position) != position {
-            table.on_changed(0);
+            (0..table.pages.len()).for_each(|number| table.on_changed(number));
         }
     }
 
@@ -268,14 +269,17 @@ impl Watermarks {
         };
 
         let position = |number: usize| (number * PAGE_BYTES) as u64;
-        if stored.needs_replacement || self.vfs.file_size(path)? != position(page_count) {
-            let pages = Vec::from_iter((0..page_count).map(encode));
-            return replace_file(&*self.vfs, path, &pages.concat());
+        if !stored.needs_replacement && self.vfs.file_size(path)? == position(page_count) {
+            let file = self.vfs.open(path, OpenMode::Write)?;
+            let write = |number: &usize| file.write_at(position(*number), &encode(*number));
+            if numbers.iter().try_for_each(write).is_ok() {
+                return file.sync();
+            }
         }
 
-        let file = self.vfs.open(path, OpenMode::Write)?;
-        numbers.iter().try_for_each(|number| file.write_at(position(*number), &encode(*number)))?;
-        file.sync()
+        // A new file also avoids a bad block.
+        let pages = Vec::from_iter((0..page_count).map(encode));
+        replace_file(&*self.vfs, path, &pages.concat())
     }
 }
 

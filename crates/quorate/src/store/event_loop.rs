@@ -9,48 +9,35 @@ use std::{io, thread};
 
 use quorate_metadata::PartitionId;
 use quorate_store::{
-    HostedReplicas, Peer, PeerMessage, StoreError, StoreJobResult, StoreNode, StoreOutput,
-    StoreRequest, StoreResponse,
+    HostedReplicas, MAX_JOBS, Peer, PeerMessage, StoreCaller, StoreError, StoreJobResult,
+    StoreNode, StoreOutput, StoreRequest, StoreResponse,
 };
-use quorate_types::{NodeId, catch_panic};
+use quorate_types::{MonoTime, NodeId, catch_panic};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::connections::{Connection, Connections};
 
-/// The most jobs that run at once. The syncs of different partitions overlap on most disks.
-const MAX_JOB_THREADS: usize = 64;
+/// No job waits for a thread, which a job that hangs may hold. Beside the jobs of the replicas,
+/// there are the scrub, the flushes of the watermarks, and the lookups of addresses.
+const MAX_JOB_THREADS: usize = MAX_JOBS + 64;
 
 const MAX_EVENTS_PER_ROUND: usize = 1024;
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
-
-const MAX_REQUEST_SECONDS: u64 = 11;
-const MAX_JOB_SECONDS: u64 = 30;
 
 /// How long a stop waits for the thread, whose disk may hang.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Waiter {
-    pub caller: Option<oneshot::Sender<Result<StoreResponse, StoreError>>>,
+    pub response: oneshot::Sender<Result<StoreResponse, StoreError>>,
     pub _memory: OwnedSemaphorePermit,
 }
 
-impl Waiter {
-    fn respond(&mut self, result: Result<StoreResponse, StoreError>) {
-        // The caller may have given up.
-        if let Some(caller) = self.caller.take() {
-            let _ = caller.send(result);
-        }
-    }
-}
-
 pub(super) enum Event {
-    Request(PartitionId, StoreRequest, Waiter),
-    JobDone(u64, StoreJobResult),
-    /// A second has passed.
-    Tick,
+    Request(StoreCaller, PartitionId, StoreRequest, Waiter),
+    JobDone(StoreJobResult),
     /// The storage has changed a replica.
     Wake,
     Opened(Peer, Connection),
@@ -113,12 +100,6 @@ impl Drop for StoreThread {
     }
 }
 
-async fn send_ticks(events: &UnboundedSender<Event>) {
-    while events.send(Event::Tick).is_ok() {
-        sleep(Duration::from_secs(1)).await;
-    }
-}
-
 struct EventLoop {
     node: StoreNode,
     replicas: HostedReplicas,
@@ -126,14 +107,7 @@ struct EventLoop {
     open: BTreeMap<Peer, Connection>,
     /// The leaders to which a connection is open or being opened, each with its last error.
     leaders: BTreeMap<NodeId, String>,
-    /// Each request and each job, with the second in which it began.
-    waiters: BTreeMap<u64, (u64, Waiter)>,
-    jobs: BTreeMap<u64, u64>,
-    request_count: u64,
-    job_count: u64,
-    /// The number of ticks. Unlike a clock, it does not count a pause of the whole process.
-    second: u64,
-    is_disk_hung: bool,
+    waiters: BTreeMap<u64, Waiter>,
 }
 
 impl EventLoop {
@@ -145,11 +119,6 @@ impl EventLoop {
             open: BTreeMap::new(),
             leaders: BTreeMap::new(),
             waiters: BTreeMap::new(),
-            jobs: BTreeMap::new(),
-            request_count: 0,
-            job_count: 0,
-            second: 0,
-            is_disk_hung: false,
         }
     }
 
@@ -173,7 +142,6 @@ impl EventLoop {
                 () = connections.accept(socket) => Ok(()),
                 () = connections.broker.stopped() => Ok(()),
                 () = stop.cancelled() => Ok(()),
-                () = send_ticks(&connections.events) => Ok(()),
                 ended = tokio::spawn(self.run(inbox)) => Ok(ended?),
             }
         });
@@ -202,22 +170,18 @@ impl EventLoop {
                 Some(deadline) => drop(timeout(deadline.since(clock.mono()), received).await),
                 None => drop(received.await),
             }
-            events.drain(..).for_each(|event| self.handle(event));
+            let now = clock.mono();
+            events.drain(..).for_each(|event| self.handle(now, event));
         }
     }
 
-    fn handle(&mut self, event: Event) {
+    fn handle(&mut self, now: MonoTime, event: Event) {
         match event {
-            Event::Request(partition, request, waiter) => {
-                self.request_count += 1;
-                self.waiters.insert(self.request_count, (self.second, waiter));
-                self.node.request(self.request_count, partition, request);
+            Event::Request(caller, partition, request, waiter) => {
+                self.waiters.insert(caller.number(), waiter);
+                self.node.request(now, caller, partition, request);
             }
-            Event::JobDone(number, result) => {
-                self.jobs.remove(&number);
-                self.node.on_job_done(result);
-            }
-            Event::Tick => self.detect_hung_disk(),
+            Event::JobDone(result) => self.node.on_job_done(now, result),
             Event::Wake => {}
 
             Event::Opened(peer, connection) => {
@@ -244,32 +208,6 @@ impl EventLoop {
         }
     }
 
-    /// A node whose syncs hang still sends heartbeats, and would keep its leaderships for ever.
-    fn detect_hung_disk(&mut self) {
-        self.second += 1;
-
-        // The core cannot end a request whose replica is in a job. The request keeps its memory.
-        let is_overdue =
-            |(began, _): &&mut (u64, Waiter)| self.second - began > MAX_REQUEST_SECONDS;
-        for (_, waiter) in self.waiters.values_mut().take_while(is_overdue) {
-            waiter.respond(Err(StoreError::TimedOut));
-        }
-
-        let oldest = self.jobs.values().next();
-        let is_hung = oldest.is_some_and(|began| self.second - began > MAX_JOB_SECONDS);
-        if std::mem::replace(&mut self.is_disk_hung, is_hung) != is_hung {
-            let broker = &self.connections.broker;
-            broker.set_want_fence(is_hung);
-            if is_hung {
-                tracing::error!(
-                    "broker {}: a disk has not responded for {MAX_JOB_SECONDS} s, so the node gives \
-                     up its partitions until it does; check the disks",
-                    broker.id()
-                );
-            }
-        }
-    }
-
     fn on_leader_gone(&mut self, leader: NodeId, error: &io::Error) {
         self.open.remove(&Peer::Leader(leader));
         self.node.on_disconnected(leader);
@@ -290,8 +228,9 @@ impl EventLoop {
     fn execute(&mut self, output: StoreOutput) {
         match output {
             StoreOutput::Respond { request, result } => {
-                if let Some((_, mut waiter)) = self.waiters.remove(&request) {
-                    waiter.respond(result);
+                // The caller may have given up.
+                if let Some(waiter) = self.waiters.remove(&request) {
+                    let _ = waiter.response.send(result);
                 }
             }
             StoreOutput::Send { to, message, is_copy } => match (self.open.get(&to), to) {
@@ -307,13 +246,9 @@ impl EventLoop {
                 (None, _) => {}
             },
             StoreOutput::Run(job) => {
-                self.job_count += 1;
-                let number = self.job_count;
-                self.jobs.insert(number, self.second);
-
                 let connections = self.connections.clone();
                 tokio::task::spawn_blocking(move || match catch_panic(|| job.run()) {
-                    Ok(result) => drop(connections.events.send(Event::JobDone(number, result))),
+                    Ok(result) => drop(connections.events.send(Event::JobDone(result))),
                     Err(panic) => connections.broker.abort(format!("its store has {panic}")),
                 });
             }

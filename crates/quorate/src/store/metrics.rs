@@ -1,5 +1,7 @@
 //! The probes and the metrics of a store's node.
 
+use std::time::Duration;
+
 use quorate_kafka_node::metrics::{KafkaMetrics, prometheus_text};
 use quorate_node::metrics::MetricKind::{Counter, Gauge};
 use quorate_node::metrics::{NodeMetrics, PrometheusText};
@@ -7,6 +9,9 @@ use quorate_runtime::http::{HttpServer, NodeReport, serve_node};
 use quorate_store::{HostedReplicas, ReplicaProgress};
 
 use crate::RunningBroker;
+
+/// A scrape must work while the disk of a replica hangs.
+const PATIENCE: Duration = Duration::from_secs(1);
 
 type ReplicaMetric = (&'static str, &'static str, fn(&ReplicaProgress) -> f64);
 
@@ -39,7 +44,7 @@ impl NodeReport for StoreReport {
 
     /// The listener has no authentication, so the labels have the ids of topics, not their names.
     fn prometheus_text(&self) -> String {
-        let replicas = self.replicas.progress();
+        let replicas = self.replicas.progress(PATIENCE);
         let mut text = PrometheusText::default();
         for (name, help, value) in REPLICA_METRICS {
             text.begin_metric(name, Gauge, help);

@@ -47,7 +47,8 @@
 //! # Threads
 //!
 //! One thread drives the core of the store, which is in `quorate-store`, and owns the connections
-//! to the other nodes. Syncs and the reads of old entries run as jobs in a pool.
+//! to the other nodes. It touches no file: the writes, the syncs and the reads run as jobs in a
+//! pool.
 
 mod connections;
 mod event_loop;
@@ -58,6 +59,8 @@ mod write_ids;
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_metadata::PartitionId;
@@ -65,7 +68,7 @@ use quorate_metadata::PartitionId;
 pub use quorate_store::{
     Entry, Freshness, MAX_ENTRY_BYTES, ReplicaProgress, StoreError, Token, WriteId,
 };
-use quorate_store::{HostedReplicas, StoreRequest, StoreResponse};
+use quorate_store::{HostedReplicas, StoreCaller, StoreRequest, StoreResponse};
 use quorate_types::Offset;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
@@ -79,12 +82,14 @@ const REQUEST_OVERHEAD: usize = 1024;
 
 /// The replicas of one node. Clones share them, but do not keep the node running.
 ///
-/// A request fails after ten seconds. You may drop its future earlier, but a write can then still
-/// take effect. At most 128 MiB of requests wait on a node, and further ones are refused.
+/// A request fails after ten seconds, whatever the disk does. You may drop its future earlier,
+/// which saves its I/O, but a write can then still take effect. At most 128 MiB of requests wait on
+/// a node, and further ones are refused.
 #[derive(Clone)]
 pub struct Store {
     events: mpsc::UnboundedSender<Event>,
     memory: Arc<Semaphore>,
+    request_count: Arc<AtomicU64>,
     replicas: HostedReplicas,
 }
 
@@ -138,7 +143,7 @@ impl Store {
     /// The offsets, the size and the lag of each replica on this node. The call blocks while a
     /// replica waits for the disk, so make it on a thread that may block.
     pub fn progress(&self) -> Vec<ReplicaProgress> {
-        self.replicas.progress()
+        self.replicas.progress(Duration::MAX)
     }
 
     async fn call(
@@ -148,13 +153,23 @@ impl Store {
         request: StoreRequest,
     ) -> Result<StoreResponse, StoreError> {
         let memory = self.memory.clone().try_acquire_many_owned((REQUEST_OVERHEAD + bytes) as u32);
-        let (caller, response) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         let waiter =
-            Waiter { caller: Some(caller), _memory: memory.map_err(|_| StoreError::Overloaded)? };
+            Waiter { response: sender, _memory: memory.map_err(|_| StoreError::Overloaded)? };
+        let caller = StoreCaller::new(self.request_count.fetch_add(1, Ordering::Relaxed));
+        let _guard = GiveUpOnDrop(caller.clone());
 
         // A node that has stopped drops the waiter.
-        let _ = self.events.send(Event::Request(partition, request, waiter));
+        let _ = self.events.send(Event::Request(caller, partition, request, waiter));
         response.await.unwrap_or(Err(StoreError::Unavailable))
+    }
+}
+
+struct GiveUpOnDrop(StoreCaller);
+
+impl Drop for GiveUpOnDrop {
+    fn drop(&mut self) {
+        self.0.give_up();
     }
 }
 

@@ -183,7 +183,7 @@ fn start_boxed(
             broker.attach(server);
         }
         let memory = Arc::new(Semaphore::new(MAX_REQUEST_MEMORY));
-        Ok((Store { events, memory, replicas }, broker))
+        Ok((Store { events, memory, request_count: Arc::default(), replicas }, broker))
     })
 }
 

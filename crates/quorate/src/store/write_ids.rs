@@ -38,7 +38,7 @@ impl WriteIds {
         }
 
         self.last.sequence = next_sequence(self.last.sequence.cast_signed()).cast_unsigned();
-        self.last.time = self.last.time.max(self.clock.now().wall);
+        self.last.time = self.clock.now().wall;
         self.last
     }
 }

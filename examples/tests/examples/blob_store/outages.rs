@@ -135,6 +135,26 @@ async fn slow_old_segments_are_mended_and_health_names_an_entry_without_a_good_c
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, so CI runs it"]
+async fn slow_the_restore_of_an_only_replica_raises_an_alarm() {
+    let (mut processes, clients) = start_nodes(Processes::new(), &[11]).await;
+    processes.run("topics create t -p 1 --replication-factor 1 --bootstrap-controller @");
+    let (path, snapshot) = (processes.path(11), processes.path(99));
+    let mut client = clients.client();
+    client.put("t", 0, "kept".into()).await.unwrap();
+    copy_directory(&path, &snapshot);
+    client.put("t", 0, "lost".into()).await.unwrap();
+    sleep(Duration::from_secs(4)).await;
+
+    processes.stop(11);
+    fs::remove_dir_all(&path).unwrap();
+    fs::rename(snapshot, path).unwrap();
+    processes.start(11);
+    timeout(TIMEOUT, client.put("t", 0, "later".into())).await.unwrap().unwrap();
+    assert!((1..=3).any(|id| processes.output(id).contains("unclean election of t-0")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "a long check"]
 async fn long_a_damaged_last_leader_does_not_lead_while_the_intact_replicas_are_away() {
     let mut outage = Outage::new(Processes::new(), 1, 500, 100).await;
@@ -235,6 +255,7 @@ async fn a_rolling_upgrade_and_a_rollback_under_load_lose_nothing() {
                 outage.processes.start(id);
                 let mut refused = outage.processes.running.remove(&id).unwrap();
                 assert_eq!(refused.0.wait().unwrap().code(), Some(1));
+                // No log is trimmed here, so there is no copy of a header.
                 for name in ["watermarks-1", "watermarks-2"] {
                     fs::remove_file(outage.processes.path(id).join(name)).unwrap();
                 }

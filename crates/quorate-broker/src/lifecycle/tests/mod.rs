@@ -289,6 +289,18 @@ fn the_response_to_an_earlier_heartbeat_does_not_reject_the_shutdown() {
 }
 
 #[test]
+fn a_controlled_shutdown_ends_after_one_session_without_a_controller() {
+    let mut test = TestBroker::running();
+    test.handle_input(1000, LifecycleInput::BeginControlledShutdown);
+    test.respond(1500, heartbeat_response(true, false, false));
+    test.handle_input(10_499, LifecycleInput::Tick);
+    assert_eq!(test.broker.state(), BrokerState::PendingControlledShutdown);
+    assert_eq!(test.deadline_ms(), Some(10_500));
+    test.handle_input(10_500, LifecycleInput::Tick);
+    assert_eq!(test.broker.state(), BrokerState::ShuttingDown);
+}
+
+#[test]
 fn a_controlled_shutdown_that_is_always_rejected_times_out() {
     let mut test = TestBroker::running();
     test.handle_input(1000, LifecycleInput::BeginControlledShutdown);

@@ -44,6 +44,8 @@ struct Simulation {
     pending_request: Option<(RequestNumber, MonoTime)>,
     late_responses: Vec<(MonoTime, RequestNumber, Option<Response>)>,
     shutdown_reason: Option<ShutdownReason>,
+    /// When a controller has last accepted a heartbeat in time, or the shutdown has begun.
+    heard_at: MonoTime,
 }
 
 impl Simulation {
@@ -58,14 +60,19 @@ impl Simulation {
             pending_request: None,
             late_responses: Vec::new(),
             shutdown_reason: None,
+            heard_at: MonoTime::ZERO,
         }
     }
 
     fn handle_input(&mut self, input: LifecycleInput) {
-        if let LifecycleInput::Response { id, .. } = &input
-            && self.pending_request.is_some_and(|(sent, _)| sent == *id)
+        if let LifecycleInput::Response { id, response } = &input
+            && let Some((_, sent_at)) = self.pending_request.take_if(|(sent, _)| sent == id)
         {
-            self.pending_request = None;
+            let is_accepted =
+                matches!(response, Some(Response::BrokerHeartbeat(it)) if it.error_code.is_none());
+            if is_accepted && self.now <= sent_at + REQUEST_TIMEOUT {
+                self.heard_at = self.now;
+            }
         }
         self.broker.handle(self.now, input);
     }
@@ -196,6 +203,7 @@ proptest! {
         }
         prop_assert_eq!(simulation.broker.state(), BrokerState::Running);
         simulation.handle_input(LifecycleInput::BeginControlledShutdown);
+        simulation.heard_at = simulation.now;
         if unregister {
             simulation.registered_epoch = None;
             simulation.end += 1;
@@ -209,7 +217,11 @@ proptest! {
             prop_assert!(steps < 300, "stuck in {:?}", simulation.broker.state());
         }
         prop_assert_eq!(simulation.broker.deadline(), None);
+        let is_silent = simulation.now.since(simulation.heard_at) > DEFAULT_SESSION_TIMEOUT;
         let expected = match unregister {
+            _ if is_silent && simulation.shutdown_reason != Some(ShutdownReason::RegistrationLost) => {
+                ShutdownReason::ControlledShutdownTimedOut
+            }
             true => ShutdownReason::RegistrationLost,
             false => ShutdownReason::Controlled,
         };

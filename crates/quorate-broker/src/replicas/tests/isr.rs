@@ -3,6 +3,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use quorate_metadata::balancing::OUT_OF_SPACE_CONFIG;
 use quorate_metadata::{ConfigKind, LeaderRecovery};
@@ -11,6 +12,7 @@ use quorate_types::{ErrorCode, LeaderEpoch, PartitionEpoch};
 
 use super::*;
 use crate::isr::{CommittedIsr, IsrChange};
+use crate::replicas::stalls::Stall;
 use crate::testing::{WakeCounter, partition_id};
 
 /// Broker 1, which leads a partition with replicas on brokers 1, 2 and 3.
@@ -691,4 +693,96 @@ fn a_follower_whose_replica_has_failed_delays_no_commit() {
     leader.append(5);
     leader.fetch(2, 5);
     assert_eq!(leader.high_watermark(), 5);
+}
+
+impl Leader {
+    /// A leader of a store, whose log has one synced entry that its followers have not fetched yet.
+    fn waiting(isr: &[i32], min_isr: &str) -> Leader {
+        let mut leader = Leader::new(isr);
+        leader.change_metadata(|log| log.set_topic_config("t", "min.insync.replicas", min_isr));
+        leader.append(1);
+        leader.isr.on_synced(Offset(1));
+        leader
+    }
+
+    /// Returns the first stall within so many milliseconds. Only broker 2 confirms a check.
+    fn find_stall(&mut self, millis: u64, check: u64) -> Option<Stall> {
+        (0..=millis / 100).find_map(|step| {
+            self.now = self.now + Duration::from_millis(100 * step.min(1));
+            let echo_of = |id| if id == NodeId(2) { check } else { 0 };
+            let stall =
+                self.isr.update(|isr| isr.find_stall(self.now, Duration::ZERO, check, echo_of));
+            self.test.replicas.tick(self.now);
+            stall
+        })
+    }
+}
+
+#[test]
+fn a_stall_is_blamed_only_on_a_replica_that_is_alone_in_it() {
+    let cases: [(&[i32], _, &[i32], _, _); 8] = [
+        (&[1, 2, 3], "2", &[1, 2], Some(Stall::Followers), vec![1, 2]),
+        (&[1, 2, 3], "1", &[1, 3], Some(Stall::Followers), vec![1, 3]),
+        (&[1, 2, 3], "3", &[1, 2], None, vec![]),
+        (&[1, 2, 3], "2", &[], None, vec![]),
+        (&[1, 2, 3], "2", &[2], Some(Stall::Leader), vec![]),
+        (&[1, 2, 3], "1", &[1], Some(Stall::Unanswered), vec![]),
+        (&[1, 2], "1", &[1], Some(Stall::Unanswered), vec![]),
+        (&[1], "2", &[1], Some(Stall::Unanswered), vec![]),
+    ];
+    for (isr, min_isr, answered, stall, proposed) in cases {
+        let mut leader = Leader::waiting(isr, min_isr);
+        leader.append(2);
+        for &id in answered {
+            if id == 1 { leader.isr.on_synced(Offset(2)) } else { leader.fetch(id, 2) }
+        }
+        assert_eq!(leader.find_stall(900, 0), None);
+        let found = (leader.find_stall(12_000, 0), leader.take_proposed());
+        assert_eq!(found, (stall, proposed), "{isr:?} of {min_isr}, {answered:?} answer");
+    }
+}
+
+#[test]
+fn a_follower_with_the_whole_log_is_removed_if_it_alone_confirms_no_read() {
+    let mut leader = Leader::waiting(&[1, 2, 3], "2");
+    [2, 3].into_iter().for_each(|id| leader.fetch(id, 1));
+    assert_eq!(leader.find_stall(5000, 0), None);
+    assert_eq!(leader.find_stall(1000, 1), Some(Stall::Followers));
+    assert_eq!(leader.take_proposed(), [1, 2]);
+}
+
+#[test]
+fn a_stalled_follower_holds_up_nothing_during_its_pause_unless_it_is_needed() {
+    let mut leader = Leader::waiting(&[1, 2], "2");
+    leader.fetch(2, 1);
+
+    // It fetches as soon as its pause is over, and then is silent again.
+    let mut pauses = Vec::new();
+    for end in 1..9 {
+        let paused_at = leader.now;
+        leader.append(end + 1);
+        leader.isr.on_synced(Offset(end + 1));
+        leader.fetch(2, end + 1);
+        while leader.take_proposed().is_empty() {
+            leader.fetch(3, end + 1);
+            leader.find_stall(0, 1);
+            leader.now = leader.now + Duration::from_millis(100);
+        }
+        pauses.push(leader.now.since(paused_at).as_secs());
+        leader.respond(Ok(committed(2 * end as i32, &[1, 2, 3])));
+
+        assert_eq!(leader.find_stall(1000, 1), Some(Stall::Followers));
+        assert_eq!(leader.take_proposed(), [1, 2]);
+        leader.respond(Ok(committed(2 * end as i32 + 1, &[1, 2])));
+    }
+    assert_eq!(pauses, [0, 1, 2, 4, 8, 16, 32, 60]);
+
+    leader.append(10);
+    leader.isr.on_synced(Offset(10));
+    leader.fetch(3, 10);
+    assert_eq!(leader.take_proposed(), NOTHING);
+    leader.find_stall(1500, 0);
+    leader.fetch(3, 10);
+    leader.test.replicas.tick(leader.now);
+    assert_eq!(leader.take_proposed(), [1, 2, 3]);
 }

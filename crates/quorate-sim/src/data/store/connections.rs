@@ -101,7 +101,11 @@ impl DataSimulation<Store> {
                 slow == to && to == follower && self.nodes.now < arrives_at
             })
         };
-        if self.nodes.net.is_blocked(from, to) || frames.front().is_some_and(is_in_transit) {
+        let is_cut = self.store.sickness.is_some_and(|it| it.cuts_connection(follower, leader));
+        if is_cut
+            || self.nodes.net.is_blocked(from, to)
+            || frames.front().is_some_and(is_in_transit)
+        {
             let arrival = StoreEvent::FrameArrives { connection: number, direction };
             self.schedule_store_event(RETRANSMISSION_DELAY, arrival);
             return Ok(());
@@ -129,7 +133,8 @@ impl DataSimulation<Store> {
     fn can_reach(&self, follower: NodeId, leader: NodeId) -> bool {
         let net = &self.nodes.net;
         let is_blocked = net.is_blocked(follower, leader) || net.is_blocked(leader, follower);
-        !is_blocked && self.store.processes.contains_key(&leader)
+        let is_cut = self.store.sickness.is_some_and(|it| it.cuts_connection(follower, leader));
+        !is_blocked && !is_cut && self.store.processes.contains_key(&leader)
     }
 
     fn begin_to_connect(&mut self, follower: NodeId, leader: NodeId, delay: Duration) {

@@ -197,8 +197,7 @@ impl DataSimulation<Store> {
     /// Damages one entry or segment of each partition on each broker, but no entry twice.
     fn damage_different_entries(&mut self, brokers: &[NodeId]) {
         for id in self.partitions.clone() {
-            // An entry that another replica has trimmed may have no second copy, and neither has
-            // the first header of a trimmed log.
+            // An entry that another replica has trimmed may have no second copy.
             let logs = self.brokers.values().map(|broker| segments_of(&broker.files, id));
             let starts = logs.map(|log| log.first().map_or(i64::MAX, |first| first.entries[0].0));
             let common_start = starts.max().unwrap_or_default();
@@ -233,8 +232,7 @@ impl DataSimulation<Store> {
             position + rng.below(entries.get(index + 1).map_or(*bytes, |next| next.1) - position);
 
         // A running node cannot go on appending to a file that is cut.
-        let has_header = number > 0 || entries[0].0 == 0;
-        let may_cut = has_header && (!is_running || number + 1 < segments.len());
+        let may_cut = !is_running || number + 1 < segments.len();
         let kind = rng.index(if may_cut { 5 } else { 2 });
         let hit = [
             &entries[index..=index],
@@ -275,7 +273,7 @@ impl DataSimulation<Store> {
     }
 
     /// Shuts the brokers down, kills them, or cuts their power.
-    fn stop_in_any_way(&mut self, brokers: &[NodeId]) -> CheckResult {
+    pub(super) fn stop_in_any_way(&mut self, brokers: &[NodeId]) -> CheckResult {
         let kind = self.nodes.rng.index(3);
         for &broker in brokers {
             match kind {
@@ -315,7 +313,7 @@ impl DataSimulation<Store> {
     }
 
     /// The producers of a deleted topic stay paused.
-    fn set_producers_paused(&mut self, is_paused: bool) {
+    pub(super) fn set_producers_paused(&mut self, is_paused: bool) {
         for producer in &mut self.producers {
             producer.is_paused = is_paused || !self.partitions.contains(&producer.partition);
         }
@@ -329,18 +327,26 @@ impl DataSimulation<Store> {
         })
     }
 
-    /// Unlike the other waits, this one starts no broker and calls no operator.
     fn expect(
         &mut self,
         invariant: &'static str,
+        is_reached: impl FnMut(&mut Self) -> Result<bool, InvariantViolation>,
+    ) -> CheckResult {
+        self.expect_within(invariant, MAX_RETURN_TIME, is_reached)
+    }
+
+    /// Unlike the other waits, this one starts no broker and calls no operator.
+    pub(super) fn expect_within(
+        &mut self,
+        invariant: &'static str,
+        limit: Duration,
         mut is_reached: impl FnMut(&mut Self) -> Result<bool, InvariantViolation>,
     ) -> CheckResult {
-        let until = self.nodes.now + MAX_RETURN_TIME;
+        let until = self.nodes.now + limit;
         while !is_reached(self)? {
             if self.nodes.now >= until {
                 let states = self.partitions.iter().map(|id| self.image().topics().partition(*id));
-                let detail =
-                    format!("not within {MAX_RETURN_TIME:?}: {:?}", Vec::from_iter(states));
+                let detail = format!("not within {limit:?}: {:?}", Vec::from_iter(states));
                 return Err(InvariantViolation::new(invariant, detail));
             }
             self.run_for(Duration::from_millis(50))?;

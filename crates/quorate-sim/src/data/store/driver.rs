@@ -12,11 +12,13 @@ use std::time::Duration;
 use quorate_broker::replicas::ReplicaLog;
 use quorate_metadata::PartitionId;
 use quorate_store::{
-    HostedReplicas, Peer, StoreJob, StoreJobResult, StoreNode, StoreOutput, StoreRequest,
+    HostedReplicas, Peer, StoreCaller, StoreJob, StoreJobResult, StoreNode, StoreOutput,
+    StoreRequest,
 };
 use quorate_types::{LeaderEpoch, MonoTime, NodeId, Offset};
 
 use super::reads::SentRead;
+use super::sick_nodes::{SLOW_JOB_TIME, Sickness};
 use super::writes::SentWrite;
 use super::{Store, StoreEvent};
 use crate::data::brokers::WakeFlag;
@@ -175,7 +177,18 @@ impl DataSimulation<Store> {
             }
             StoreOutput::Run(work) => {
                 let job = self.store.next_number();
-                let delay = self.job_delay(broker, work.is_sync());
+                let mut delay = self.job_delay(broker, work.is_sync());
+                if self.store.sickness == Some(Sickness::SlowDisk(broker)) {
+                    delay += SLOW_JOB_TIME;
+                }
+
+                // The write of a job may be long before its sync, and a crash may come in between.
+                if let Some(id) = work.partition().filter(|_| work.is_sync())
+                    && self.nodes.rng.one_in(2)
+                {
+                    let replicas = &self.store.processes[&broker].replicas;
+                    replicas.with_replica(id, |replica| replica.log().flush());
+                }
                 self.schedule_store_event(delay, StoreEvent::JobRuns { broker, job });
                 if let Some(process) = self.store.processes.get_mut(&broker) {
                     process.jobs.insert(job, work);
@@ -195,6 +208,14 @@ impl DataSimulation<Store> {
     }
 
     pub(super) fn run_store_job(&mut self, broker: NodeId, job: u64) -> CheckResult {
+        let waiting = self.store.processes.get(&broker).and_then(|process| process.jobs.get(&job));
+        if let Some((work, sickness)) = waiting.zip(self.store.sickness)
+            && sickness.holds_job(broker, work.partition())
+        {
+            self.schedule_store_event(Duration::from_secs(1), StoreEvent::JobRuns { broker, job });
+            return Ok(());
+        }
+
         let process = self.store.processes.get_mut(&broker);
         let Some(work) = process.and_then(|process| process.jobs.remove(&job)) else {
             return Ok(());
@@ -218,10 +239,11 @@ impl DataSimulation<Store> {
     }
 
     pub(super) fn deliver_job_result(&mut self, broker: NodeId, job: u64) {
+        let now = self.clock(broker).mono;
         if let Some(process) = self.store.processes.get_mut(&broker)
             && let Some(result) = process.results.remove(&job)
         {
-            process.node.on_job_done(result);
+            process.node.on_job_done(now, result);
             self.wake_store(broker);
         }
     }
@@ -235,9 +257,10 @@ impl DataSimulation<Store> {
         sent: SentRequest,
     ) {
         let number = self.store.next_number();
+        let now = self.clock(broker).mono;
         if let Some(process) = self.store.processes.get_mut(&broker) {
             process.requests.insert(number, sent);
-            process.node.request(number, id, request);
+            process.node.request(now, StoreCaller::new(number), id, request);
             self.wake_store(broker);
         }
     }

@@ -11,12 +11,14 @@
 //! | [`writes`], [`reads`] | send the requests, and check the responses |
 //! | [`faults`] | the faults that only a store meets |
 //! | [`disk_faults`] | damages and restores disks, and checks that the partitions return |
+//! | [`sick_nodes`] | makes one node slow, hung or deaf, and checks that the partitions go on |
 
 mod connections;
 pub(super) mod disk_faults;
 mod driver;
 mod faults;
 mod reads;
+mod sick_nodes;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +36,7 @@ use quorate_types::{ErrorCode, MonoTime, NodeId, Offset, WallTime};
 use self::connections::{Connection, Direction};
 use self::driver::StoreProcess;
 use self::reads::Commits;
+use self::sick_nodes::{LastService, Sickness};
 use self::writes::{WriteHistory, decode_user_data, user_data, write_id};
 use super::run::new_simulation;
 use super::simulation::{DataEvent, DataSimulation};
@@ -110,8 +113,12 @@ impl Replication for Store {
         partition: PartitionId,
         write: ClientWrite,
     ) -> Result<AppendedEntry, ErrorCode> {
-        let data = encode_write(write_id(write), WallTime(0), &user_data(write));
-        Self::with_replica(storage, partition, |replica| replica.append(data))
+        let data = encode_write(write_id(write, WallTime(0)), WallTime(0), &user_data(write));
+        let append = |replica: &mut PartitionReplica<SegmentLog>| {
+            let appended = replica.append(data)?;
+            replica.log().flush().map_err(|error| replica.on_log_error(error)).map(|()| appended)
+        };
+        Self::with_replica(storage, partition, append)
             .unwrap_or(Err(ErrorCode::NotLeaderOrFollower))
     }
 
@@ -143,6 +150,10 @@ pub(super) struct StoreState {
     pub(super) damaged_disks: BTreeSet<NodeId>,
     /// How far any process has synced each log. A process after a crash knows less.
     synced_ends: BTreeMap<(NodeId, PartitionId), Offset>,
+    sickness: Option<Sickness>,
+    last_services: BTreeMap<PartitionId, LastService>,
+    /// The time in the ids of the writes. It is right only while no other fault moves the clocks.
+    id_time: WallTime,
     last_number: u64,
 }
 

@@ -71,7 +71,12 @@ impl DataSimulation<Store> {
     }
 
     /// A read may stop after its first entry, so most reads begin at the write that they must see.
-    fn send_read(&mut self, broker: NodeId, partition: PartitionId, freshness: Freshness) {
+    pub(super) fn send_read(
+        &mut self,
+        broker: NodeId,
+        partition: PartitionId,
+        freshness: Freshness,
+    ) {
         let commit_count = self.store.commits.entry(partition).or_default().tokens.len();
         let last_committed = self.invariants.last_committed_offset(partition);
         let rng = &mut self.nodes.rng;
@@ -114,6 +119,9 @@ impl DataSimulation<Store> {
             }
         }
 
+        if freshness == Freshness::Latest {
+            self.store.last_services.entry(id).or_default().read = self.nodes.now;
+        }
         let commits = self.store.commits.entry(id).or_default();
         commits.served_reads.insert((broker, freshness == Freshness::Latest));
         Ok(())

@@ -45,10 +45,9 @@ pub(super) struct SentWrite {
     led_epoch: Option<LeaderEpoch>,
 }
 
-/// The time of an id matters only to a partition with more than a hundred writers.
-pub(super) fn write_id(write: ClientWrite) -> WriteId {
+pub(super) fn write_id(write: ClientWrite, time: WallTime) -> WriteId {
     let writer = Uuid::from_bytes(i128::from(write.client).to_be_bytes());
-    WriteId { writer, sequence: write.sequence as u64, time: WallTime(0) }
+    WriteId { writer, sequence: write.sequence as u64, time }
 }
 
 /// The sizes differ, so that the records of two logs rarely begin at the same byte.
@@ -90,7 +89,8 @@ impl DataSimulation<Store> {
 
         let led_epoch = self.led_epoch(broker, id);
         let sent = SentRequest::Write(SentWrite { broker, producer, turn, write, led_epoch });
-        self.submit(broker, id, StoreRequest::Write(write_id(write), user_data(write)), sent);
+        let request = StoreRequest::Write(write_id(write, self.store.id_time), user_data(write));
+        self.submit(broker, id, request, sent);
 
         // A duplicate arrives in the same batch, after the writer's next write, or at a successor.
         if self.nodes.rng.one_in(10) {
@@ -155,6 +155,11 @@ impl DataSimulation<Store> {
         });
         if self.write_of(token) != Some(write) {
             return Err(violation(TOKEN_NAMES_WRITE, id, format!("{write:?} gets {token:?}")));
+        }
+
+        // A duplicate of an old write is acknowledged even by a leader that cannot commit.
+        if self.history_of(id, write).tokens.is_empty() {
+            self.store.last_services.entry(id).or_default().write = self.nodes.now;
         }
 
         let leader_epoch = sent.led_epoch.map_or(epoch, |led| led.max(epoch));

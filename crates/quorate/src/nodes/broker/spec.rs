@@ -499,7 +499,8 @@ impl BrokerSpec {
     }
 
     /// Sets how long a controlled shutdown may take before the broker stops anyway; five minutes by
-    /// default. The storage is given the same amount of time to close.
+    /// default. The storage is given the same amount of time to close. A broker that reaches no
+    /// controller stops waiting after one session.
     pub fn with_shutdown_timeout(mut self, timeout: Duration) -> BrokerSpec {
         self.shutdown_timeout = timeout;
         self

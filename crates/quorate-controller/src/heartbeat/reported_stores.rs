@@ -1,0 +1,148 @@
+//! What the nodes of a store report in their heartbeats about their own health and their peers'.
+//!
+//! Nothing here is replicated: each heartbeat repeats all that still holds.
+
+use std::collections::BTreeMap;
+
+use quorate_metadata::__private::watermarks::has_watermarks;
+use quorate_metadata::{MetadataImage, PartitionId};
+use quorate_protocol::extensions::{ClockError, StoreReport};
+use quorate_protocol::records::MetadataRecord;
+use quorate_types::{MonoTime, NodeId, Offset, TopicId, WallTime};
+
+/// Why a running node of a store holds up partitions, or would.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Sickness {
+    /// Leaders have removed the node from their ISRs, because it alone has not answered them.
+    StalledFollower,
+    /// The node has offered its leaderships, because its followers have not answered it.
+    UnansweredLeader,
+    /// The node has offered its leaderships, because its syncs take much longer than its
+    /// followers'.
+    SlowLeader,
+    /// The clocks of most nodes contradict the node's clock.
+    WrongClock {
+        /// How far the clock is ahead, or behind if the value is negative.
+        ahead_ms: i64,
+    },
+}
+
+/// What the active controller has heard. A clone is cheap.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ReportedStores(im::OrdMap<NodeId, ReportedStore>);
+
+/// What is known of a node of a store.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ReportedStore {
+    /// When this controller has last stored the node's generations.
+    pub stored_at: Option<MonoTime>,
+    /// The entries that the node cannot read, and that no running replica can supply.
+    pub damaged: BTreeMap<PartitionId, Offset>,
+    /// Whether none of the node's logs has been through a crash since it was last in sync.
+    pub is_intact: bool,
+    /// Why the node should not lead.
+    pub stall: Option<Sickness>,
+    stalled_followers: Vec<NodeId>,
+    /// The node's time at the start of this controller's monotonic clock. Unlike a distance from
+    /// the controller's wall clock, this value stays right if that clock jumps.
+    clock_origin: Option<i64>,
+    pub clock_error: Option<ClockError>,
+}
+
+fn origin(wall: WallTime, now: MonoTime) -> i64 {
+    wall.0.saturating_sub((now.0 / 1000).cast_signed())
+}
+
+impl ReportedStores {
+    pub(crate) fn get(&self, node: NodeId) -> Option<&ReportedStore> {
+        self.0.get(&node)
+    }
+
+    /// Stores the report of a valid heartbeat. `own_time` is the controller's time at `now`.
+    pub(crate) fn on_report(
+        &mut self,
+        image: &MetadataImage,
+        node: NodeId,
+        report: &StoreReport,
+        received_at: MonoTime,
+        (now, own_time): (MonoTime, WallTime),
+    ) -> &mut ReportedStore {
+        let clock_origin =
+            (report.clock_ms != 0).then(|| origin(WallTime(report.clock_ms), received_at));
+        let clock_error = clock_origin.and_then(|reported| {
+            let agreed = self.agreed_origin(image, node, reported, origin(own_time, now))?;
+            Some(ClockError { ahead_ms: reported.saturating_sub(agreed), ..Default::default() })
+        });
+
+        let damaged = report.damaged.iter().take(StoreReport::MAX_ITEMS).filter_map(|entry| {
+            let id = PartitionId::new(TopicId(entry.topic_id), entry.index);
+            image.topics().partition(id)?.has_replica(node).then_some((id, Offset(entry.offset)))
+        });
+        let followers = report.stalled_followers.iter().take(StoreReport::MAX_ITEMS);
+        let slow = report.is_slow.then_some(Sickness::SlowLeader);
+
+        let store = self.0.entry(node).or_default();
+        *store = ReportedStore {
+            stored_at: store.stored_at,
+            damaged: damaged.collect(),
+            is_intact: report.is_intact,
+            stall: slow.or(report.is_unanswered.then_some(Sickness::UnansweredLeader)),
+            stalled_followers: followers.copied().map(NodeId).collect(),
+            clock_origin,
+            clock_error,
+        };
+        store
+    }
+
+    /// The median of the nodes' clocks. A controller often shares its clock with a node, so it only
+    /// breaks a tie. The result is `None` while a running node has not reported.
+    fn agreed_origin(
+        &self,
+        image: &MetadataImage,
+        node: NodeId,
+        reported: i64,
+        of_controller: i64,
+    ) -> Option<i64> {
+        let mut origins = vec![reported];
+        for other in image.data_brokers().filter(|other| other.id != node) {
+            let known = self.get(other.id).and_then(|store| store.clock_origin);
+            if known.is_none() && !other.fenced && has_watermarks(image, other.id) {
+                return None;
+            }
+            origins.extend(known);
+        }
+
+        if origins.len().is_multiple_of(2) {
+            origins.push(of_controller);
+        }
+        let middle = origins.len() / 2;
+        Some(*origins.select_nth_unstable(middle).1)
+    }
+
+    /// The running nodes that are sick, by their own reports or by those of their leaders.
+    pub(crate) fn sick_nodes(&self, image: &MetadataImage) -> Vec<(NodeId, Sickness)> {
+        let is_running = |node| image.broker(node).is_some_and(|broker| broker.is_active());
+        let mut sick = Vec::new();
+        for (&node, store) in self.0.iter().filter(|(node, _)| is_running(**node)) {
+            let ahead_ms = store.clock_error.as_ref().map_or(0, |error| error.ahead_ms);
+            if ahead_ms.unsigned_abs() > ClockError::TOLERANCE_MS {
+                sick.push((node, Sickness::WrongClock { ahead_ms }));
+            }
+            sick.extend(store.stall.map(|stall| (node, stall)));
+            let followers = store.stalled_followers.iter().filter(|id| is_running(**id));
+            sick.extend(followers.map(|id| (*id, Sickness::StalledFollower)));
+        }
+        sick.sort_unstable();
+        sick.dedup();
+        sick
+    }
+
+    pub(crate) fn on_record_appended(&mut self, record: &MetadataRecord) {
+        match record {
+            MetadataRecord::RegisterBroker(record) => self.0.remove(&NodeId(record.broker_id)),
+            MetadataRecord::UnregisterBroker(record) => self.0.remove(&NodeId(record.broker_id)),
+            _ => None,
+        };
+    }
+}

@@ -1,0 +1,156 @@
+//! The work that may wait for the disk, and how much of it runs at once.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quorate_broker::__private::store::WatchedWork;
+use quorate_metadata::PartitionId;
+use quorate_types::{DirectoryId, MonoTime, TopicId};
+
+use crate::log::{FinishedSync, LogSync};
+use crate::replica::{Input, StoreReplica};
+use crate::round::Round;
+use crate::scrub::{FinishedStep, ScrubStep};
+use crate::watermarks::Watermarks;
+
+/// The most jobs of replicas that run at once. Each needs a thread, and keeps a file open.
+pub const MAX_JOBS: usize = 256;
+
+/// A topic whose files hang must leave threads to the other topics.
+const MAX_JOBS_PER_TOPIC: usize = 64;
+
+/// The entries of a topic's waiting syncs are in memory, also after their requests have timed out.
+const MAX_WAITING_BYTES: usize = 64 << 20;
+
+/// Work that may wait for the disk.
+#[derive(Debug)]
+pub struct StoreJob {
+    pub(crate) job: Job,
+    pub(crate) began: MonoTime,
+    pub(crate) watched: WatchedWork,
+}
+
+#[derive(Debug)]
+pub(crate) enum Job {
+    Sync(PartitionId, LogSync),
+    Round(Arc<Mutex<StoreReplica>>, Vec<Input>, Round),
+    Flush(Arc<Watermarks>),
+    Scrub(ScrubStep),
+}
+
+/// The result of a [`StoreJob`].
+#[derive(Debug)]
+pub struct StoreJobResult {
+    pub(crate) result: JobResult,
+    pub(crate) began: MonoTime,
+}
+
+#[derive(Debug)]
+pub(crate) enum JobResult {
+    Sync(PartitionId, io::Result<FinishedSync>),
+    Round(Round),
+    Flush(DirectoryId),
+    Scrub(FinishedStep),
+}
+
+impl Job {
+    pub(crate) fn partition(&self) -> Option<PartitionId> {
+        match self {
+            Job::Sync(partition, _) | Job::Round(_, _, Round { partition, .. }) => Some(*partition),
+            Job::Scrub(step) => Some(step.position.partition),
+            Job::Flush(_) => None,
+        }
+    }
+}
+
+impl StoreJob {
+    /// Whether the job only writes and syncs a log's new entries.
+    pub fn is_sync(&self) -> bool {
+        matches!(self.job, Job::Sync(..))
+    }
+
+    /// The partition whose files the job uses, unless it uses those of the whole directory.
+    pub fn partition(&self) -> Option<PartitionId> {
+        self.job.partition()
+    }
+
+    /// Blocks until the work is done.
+    pub fn run(self) -> StoreJobResult {
+        let _watched = self.watched;
+        let result = match self.job {
+            Job::Sync(partition, sync) => JobResult::Sync(partition, sync.run()),
+            Job::Round(replica, inputs, mut round) => {
+                replica.lock().run(inputs, &mut round);
+                JobResult::Round(round)
+            }
+            Job::Flush(file) => {
+                file.flush_if_possible();
+                JobResult::Flush(file.directory.id())
+            }
+            Job::Scrub(step) => JobResult::Scrub(step.run()),
+        };
+        StoreJobResult { result, began: self.began }
+    }
+}
+
+/// The jobs of the replicas that wait for their turn, and the number of those that run.
+#[derive(Debug, Default)]
+pub(crate) struct JobQueue {
+    topics: BTreeMap<TopicId, TopicJobs>,
+    last_topic: Option<TopicId>,
+    running: usize,
+}
+
+#[derive(Debug, Default)]
+struct TopicJobs {
+    /// Each job, with the bytes that it is to write.
+    waiting: VecDeque<(Job, usize)>,
+    waiting_bytes: usize,
+    running: usize,
+}
+
+impl JobQueue {
+    pub(crate) fn push(&mut self, topic: TopicId, job: Job, bytes: usize) {
+        let jobs = self.topics.entry(topic).or_default();
+        jobs.waiting.push_back((job, bytes));
+        jobs.waiting_bytes += bytes;
+    }
+
+    /// Whether the topic's leaders must append nothing for now.
+    pub(crate) fn is_backlogged(&self, topic: TopicId) -> bool {
+        self.topics.get(&topic).is_some_and(|jobs| jobs.waiting_bytes > MAX_WAITING_BYTES)
+    }
+
+    /// The next job that may start. The topics take turns.
+    pub(crate) fn pop(&mut self) -> Option<Job> {
+        if self.running >= MAX_JOBS {
+            return None;
+        }
+
+        // Only busy topics have an entry, so the search skips at most one for each running job.
+        let later = self.last_topic.into_iter().flat_map(|last| self.topics.range(last..));
+        let later = later.filter(|(topic, _)| Some(**topic) != self.last_topic);
+        let (&topic, _) = later
+            .chain(&self.topics)
+            .find(|(_, jobs)| !jobs.waiting.is_empty() && jobs.running < MAX_JOBS_PER_TOPIC)?;
+        self.last_topic = Some(topic);
+
+        let jobs = self.topics.get_mut(&topic)?;
+        let (job, bytes) = jobs.waiting.pop_front()?;
+        jobs.waiting_bytes -= bytes;
+        jobs.running += 1;
+        self.running += 1;
+        Some(job)
+    }
+
+    pub(crate) fn on_done(&mut self, topic: TopicId) {
+        let jobs = self.topics.get_mut(&topic).expect("a topic stays while it has a job");
+        jobs.running -= 1;
+        self.running -= 1;
+        if jobs.running == 0 && jobs.waiting.is_empty() {
+            self.topics.remove(&topic);
+        }
+    }
+}
