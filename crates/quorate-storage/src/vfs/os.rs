@@ -118,6 +118,12 @@ fn open_or_create(path: &Path, mode: OpenMode) -> io::Result<File> {
     let mut options = platform::private_file_options();
     options.read(true).write(true);
 
+    // Most files exist, and an attempt to create one locks its directory.
+    match options.clone().truncate(mode == OpenMode::Truncate).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        result => return result,
+    }
+
     // Only a new file may change its owner. An existing name may be a link to any file of root.
     match options.clone().create_new(true).open(path) {
         Ok(file) => {
