@@ -5,12 +5,14 @@ import os
 import pathlib
 import select
 import shutil
+import struct
 import subprocess
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from dataclasses import dataclass
 
 from harness import procs
 from harness.certs import Authority
@@ -48,8 +50,33 @@ def start(server: procs.Server) -> float:
     return time.monotonic() - began
 
 
+def build_library(name: str, directory: pathlib.Path) -> str:
+    """Compiles a library in `emulation` for LD_PRELOAD, and returns its path."""
+    library = directory / f"{name}.so"
+    run("cc", "-std=gnu23", "-shared", "-fPIC", "-o", library, BENCHES / f"emulation/{name}.c")
+    return str(library)
+
+
+@dataclass(frozen=True)
+class Sickness:
+    """The faults of one node. A delay of -1 hangs."""
+
+    sync_ms: int = 0
+    write_ms: int = 0
+    # The delays apply to the files whose paths contain this text.
+    file: str = ""
+    clock_seconds: int = 0
+    is_deaf: bool = False
+    is_cut_off: bool = False
+
+    def encode(self, own_port: int, other_ports: Sequence[int]) -> bytes:
+        """The `struct faults` of `emulation/sick_node.c`."""
+        ports = [own_port * self.is_deaf, *(port * self.is_cut_off for port in other_ports)]
+        return struct.pack("6i64s", self.sync_ms, self.write_ms, self.clock_seconds, *ports, self.file.encode())
+
+
 class StoreCluster:
-    """A controller and nodes. The nodes can have delayed or counted syncs, mutual TLS, or a limit of open files."""
+    """A controller and nodes. The nodes can have faults, counted syncs, mutual TLS, or a limit of open files."""
 
     def __init__(
         self,
@@ -60,6 +87,7 @@ class StoreCluster:
         counts_syncs: bool = False,
         has_tls: bool = False,
         max_open_files: int | None = None,
+        can_be_sick: bool = False,
     ) -> None:
         self.home = pathlib.Path(tempfile.mkdtemp(dir=parent))
         self.context = TestContext.for_benchmark(None, "quorate", binary.parent, self.home)
@@ -69,16 +97,9 @@ class StoreCluster:
 
         environment = dict(os.environ)
         if has_slow_syncs or counts_syncs:
-            environment["LD_PRELOAD"] = str(self.home / "slow_sync.so")
-            run(
-                "cc",
-                "-std=gnu23",
-                "-shared",
-                "-fPIC",
-                "-o",
-                environment["LD_PRELOAD"],
-                BENCHES / "emulation/slow_sync.c",
-            )
+            environment["LD_PRELOAD"] = build_library("slow_sync", self.home)
+        if can_be_sick:
+            environment["LD_PRELOAD"] = build_library("sick_node", self.home)
         if has_slow_syncs:
             environment["SLOW_SYNC_FILE"] = str(self.home / "sync-delay")
         if counts_syncs:
@@ -92,10 +113,16 @@ class StoreCluster:
 
         limit = ["prlimit", f"--nofile={max_open_files}"] if max_open_files else []
         self.addresses = [free_address() for _ in node_ids]
+        self.peer_ports = {node_id: procs.free_ports(1) for node_id in node_ids}
         self.nodes = []
         for node_id, address in zip(node_ids, self.addresses):
-            words = ["node", node_id, self.home / f"node-{node_id}", address, free_address(), *tls]
-            self.nodes.append(self._server(f"node-{node_id}", [*limit, *self.command, *words], environment))
+            own = environment
+            if can_be_sick:
+                own = environment | {"SICKNESS_FILE": str(self.home / f"sickness-{node_id}")}
+                self.set_sickness(node_id, Sickness())
+            peers = f"127.0.0.1:{self.peer_ports[node_id]}"
+            words = ["node", node_id, self.home / f"node-{node_id}", address, peers, *tls]
+            self.nodes.append(self._server(f"node-{node_id}", [*limit, *self.command, *words], own))
 
     def _server(self, name: str, argv: Sequence[object], environment: dict[str, str] | None = None) -> procs.Server:
         return self.context.server(procs.Server(name, argv, self.context.log(name), environment))
@@ -120,9 +147,9 @@ class StoreCluster:
             list(pool.map(os.unlink, [path for path in self.home.rglob("*") if path.is_file()]))
         shutil.rmtree(self.home)
 
-    def create(self, topic: str, partitions: int = 1, replicas: Sequence[int] = REPLICAS) -> str:
+    def create(self, topic: str, partitions: int = 1, replicas: Sequence[int] = REPLICAS, *flags: str) -> str:
         """Creates a topic and writes an entry to each partition, so that all replicas are running. Returns its name."""
-        run(*self.command, "create", topic, partitions, *replicas)
+        run(*self.command, "create", topic, partitions, *replicas, *flags)
         self.finish_load(self.start_load(topic, clients=64, requests=partitions))
         return topic
 
@@ -160,6 +187,21 @@ class StoreCluster:
 
     def delay_syncs(self, milliseconds: int) -> None:
         (self.home / "sync-delay").write_text(str(milliseconds))
+
+    def set_sickness(self, node_id: int, sickness: Sickness) -> None:
+        others = [port for other, port in self.peer_ports.items() if other != node_id]
+
+        # The node has mapped the file, so the file must never be empty.
+        descriptor = os.open(self.home / f"sickness-{node_id}", os.O_WRONLY | os.O_CREAT)
+        with open(descriptor, "wb") as file:
+            file.write(sickness.encode(self.peer_ports[node_id], others))
+
+    def segment_prefixes(self) -> set[str]:
+        """The beginnings of the names of the segments, one for each topic."""
+        return {path.name.rpartition("-")[0] for path in self.home.glob("node-*/*.segment")}
+
+    def has_shrunk_an_isr(self) -> bool:
+        return any(" shrank from " in node.text() for node in self.nodes)
 
     def sync_count(self) -> int:
         """The syncs of all nodes so far."""

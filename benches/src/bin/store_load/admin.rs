@@ -22,10 +22,11 @@ pub async fn create(
     topic: &str,
     partitions: i32,
     replicas: &[i32],
+    leaders: usize,
 ) -> anyhow::Result<()> {
     let assignment = |partition_index: i32| {
         let mut broker_ids = replicas.to_vec();
-        broker_ids.rotate_left(partition_index as usize % replicas.len());
+        broker_ids.rotate_left(partition_index as usize % leaders);
         CreatableReplicaAssignment { partition_index, broker_ids, ..Default::default() }
     };
     let min_isr = CreatableTopicConfig {

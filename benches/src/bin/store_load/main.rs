@@ -8,6 +8,7 @@ mod load;
 mod node;
 mod protocol;
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
@@ -38,6 +39,9 @@ enum Command {
         partitions: i32,
         #[arg(required = true)]
         replicas: Vec<i32>,
+        /// Only so many of the replicas lead
+        #[arg(long)]
+        leaders: Option<NonZeroUsize>,
     },
     /// Gives the first partition of a topic other replicas, and waits until they are in sync
     Reassign {
@@ -61,8 +65,9 @@ async fn main() -> anyhow::Result<()> {
         Command::Controller { directory } => run_controller(directory, &controller).await,
         Command::Node(options) => node::run(&controller, options).await,
         Command::Load(options) => load::run(&controller, options).await,
-        Command::Create { topic, partitions, replicas } => {
-            admin::create(&controller, &topic, partitions, &replicas).await
+        Command::Create { topic, partitions, replicas, leaders } => {
+            let leaders = leaders.map_or(usize::MAX, NonZeroUsize::get).min(replicas.len());
+            admin::create(&controller, &topic, partitions, &replicas, leaders).await
         }
         Command::Reassign { topic, replicas } => {
             admin::reassign(&controller, &topic, &replicas).await
