@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -91,8 +92,14 @@ impl ReplicaStorage for Replicas {
         }
 
         let path = directory.path().join(file_name(partition));
+        if reason == RemovalReason::Deleted {
+            for (_, path) in self.strays(directory)?.iter().filter(|(id, _)| *id == partition) {
+                self.files.remove(path)?;
+            }
+        }
+
         match reason {
-            _ if !self.files.exists(&path) => return Ok(()),
+            _ if !self.files.exists(&path) => {}
             RemovalReason::Deleted | RemovalReason::Moved => self.files.remove(&path)?,
             RemovalReason::Unknown => {
                 let stray = |number: u32| path.with_extension(format!("{number}-stray"));
@@ -125,9 +132,25 @@ impl ReplicaStorage for Replicas {
         let space = self.files.space_within(directory.path(), self.capacity)?;
         Ok(space.map(|space| DirectoryUsage { space, replica_bytes }))
     }
+
+    fn quarantined(&mut self, directory: &ReplicaDirectory) -> io::Result<Vec<(PartitionId, u64)>> {
+        let strays = self.strays(directory)?.into_iter();
+        strays.map(|(id, path)| Ok((id, self.files.file_size(&path)?))).collect()
+    }
 }
 
 impl Replicas {
+    fn strays(&self, directory: &ReplicaDirectory) -> io::Result<Vec<(PartitionId, PathBuf)>> {
+        let strays = self.files.list(directory.path())?.into_iter().filter_map(|entry| {
+            let (stem, _) = entry.name.strip_suffix("-stray")?.rsplit_once('.')?;
+            Some((
+                parse_file_name(&format!("{stem}{FILE_ENDING}"))?,
+                directory.path().join(&entry.name),
+            ))
+        });
+        Ok(strays.collect())
+    }
+
     /// Creates an empty set. `on_assign` is called whenever there may be something new to fetch.
     pub fn new(files: Arc<dyn Vfs>, on_assign: impl Fn() + Send + Sync + 'static) -> Replicas {
         Replicas {

@@ -14,7 +14,7 @@ use quorate_metadata::{
     BrokerRegistration, Delta, Features, ImageSection, MetadataImage, MetadataPublisher,
 };
 use quorate_protocol::messages::{Request, Response};
-use quorate_types::{BrokerEpoch, DirectoryId, MonoTime, Offset};
+use quorate_types::{BrokerEpoch, DirectoryId, EpochHistory, MonoTime, Offset, TopicId, WallTime};
 
 use self::registration_check::RegistrationCheck;
 use crate::cache::{MetadataCache, MetadataCacheConfig};
@@ -246,6 +246,30 @@ impl Broker {
         self.replicas.set_last_recovery(start);
     }
 
+    /// Reports a committed `RemoveTopicRecord`, before the image that it changes. The broker then
+    /// deletes the replicas of that topic which it finds at its start, instead of quarantining
+    /// them.
+    pub fn on_topic_removed(&mut self, topic: TopicId) {
+        self.replicas.on_topic_removed(topic);
+    }
+
+    /// Takes the file that the previous process has [written](StorageJob::take_known_topics),
+    /// before the first image. With that file and the [history of the log](Self::set_log_history),
+    /// the broker recognizes a deletion even if a snapshot has replaced its record.
+    pub fn restore_known_topics(&mut self, file: &[u8]) {
+        self.replicas.known_topics().restore(file);
+    }
+
+    /// Tells the broker the history of the log in which the next image ends at `end`.
+    pub fn set_log_history(&mut self, history: &EpochHistory, end: Offset) {
+        self.replicas.known_topics().set_position(history, end);
+    }
+
+    /// Takes a reading of the node's clock, which a store compares with those of the other nodes.
+    pub fn set_wall_time(&mut self, now: MonoTime, wall: WallTime) {
+        self.replicas.set_wall_time(now, wall);
+    }
+
     /// Publishes an image that contains all records before `end`. Take all outputs with
     /// [`poll`](Broker::poll) afterwards.
     ///
@@ -432,7 +456,7 @@ impl Broker {
                     shards.on_response(id, response);
                 }
                 if let Some(Response::BrokerHeartbeat(response)) = &response {
-                    self.replicas.correct_clock(id, response);
+                    self.replicas.correct_clock(now, id, response);
                     if self.replicas.log_reporter().on_response(id, response) {
                         self.lifecycle.schedule_request_immediately(now);
                     }

@@ -127,6 +127,7 @@ pub use outbound_requests::RequestNumber;
 pub mod __private {
     pub use crate::broker::worker::FIRST_WORKER_HEARTBEAT_INTERVAL;
     pub use crate::cache::api_versions::{api_versions_response, unsupported_version_response};
+    pub use crate::replicas::known_topics::FILE_NAME as KNOWN_TOPICS_FILE;
     /// For `quorate-store`.
     pub mod store {
         pub use crate::replicas::store_access::*;

@@ -94,6 +94,8 @@ pub struct DiskStatus {
     /// The replicas whose copies the broker has paused, because their directory is full. A report
     /// names at most a few hundred.
     pub paused_copies: Vec<PartitionId>,
+    /// The bytes of the replicas that the broker has quarantined, because nothing explains them.
+    pub quarantined_bytes: u64,
 }
 
 impl DiskStatus {
@@ -103,6 +105,7 @@ impl DiskStatus {
             space: disk.space,
             is_full: settings.is_full(disk.space),
             paused_copies: paused.map(|(id, _)| *id).collect(),
+            quarantined_bytes: disk.quarantined_bytes,
         }
     }
 }

@@ -17,9 +17,10 @@ use quorate_node::metrics::EventLoopMetrics;
 use quorate_node::quorum::{CommittedRead, Quorum, QuorumConfig, QuorumEvent};
 use quorate_node::replica::{Codec, CodecError, decode_batches};
 use quorate_node::storage_monitor::StorageMonitor;
+use quorate_protocol::records::MetadataRecord;
 use quorate_raft::{PersistentState, PersistentStateError};
 use quorate_sasl::{Credentials, Nonces};
-use quorate_types::{MonoTime, OffsetAndEpoch, Rng};
+use quorate_types::{MonoTime, OffsetAndEpoch, Rng, TopicId};
 
 use crate::codec::KafkaCodec;
 use crate::delta_events::{ReplayFilter, delta_events};
@@ -49,6 +50,8 @@ pub struct ObserverNode {
     replay: ReplayFilter,
     /// The newest image.
     pub(crate) published_image: MetadataImage,
+    /// The topics whose removal was replayed, if a broker takes them.
+    pub(crate) removed_topics: Option<Vec<TopicId>>,
     events: VecDeque<KafkaEvent>,
     outputs: VecDeque<NodeOutput>,
 }
@@ -89,6 +92,7 @@ impl ObserverNode {
             has_failed: false,
             replay: ReplayFilter::default(),
             published_image: MetadataImage::default(),
+            removed_topics: None,
             events: VecDeque::new(),
             outputs: VecDeque::new(),
         })
@@ -193,8 +197,16 @@ impl ObserverNode {
 
     fn load_batches(&mut self, batches: Vec<EncodedBatch>) -> Result<(), CodecError> {
         let batches = decode_batches::<KafkaCodec>(batches)?;
-        let loaded = self.loader.apply_committed(&batches);
-        loaded.map_err(CodecError::new)
+        self.loader.apply_committed(&batches).map_err(CodecError::new)?;
+
+        if let Some(removed) = &mut self.removed_topics {
+            let records = batches.iter().flat_map(|batch| &batch.records);
+            removed.extend(records.filter_map(|record| match &record.data {
+                MetadataRecord::RemoveTopic(removal) => Some(TopicId(removal.topic_id)),
+                _ => None,
+            }));
+        }
+        Ok(())
     }
 
     fn load_snapshot(&mut self, id: OffsetAndEpoch, chunk: Bytes) -> Result<(), CodecError> {

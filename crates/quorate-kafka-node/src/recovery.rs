@@ -22,6 +22,7 @@ use quorate_protocol::records::{
     FeatureLevelRecord, MetadataRecord, PartitionRecord, RegisterBrokerRecord, RemoveTopicRecord,
     TopicRecord, VersionedRecord,
 };
+use quorate_storage::file_names::{INCOMPLETE_MARKER, METADATA_PARTITION_DIR};
 use quorate_storage::{LogFiles, LogSource, RecoveredVote, RepairNote, StorageError};
 use quorate_types::{NodeId, Offset, RecoveryPoint, ReplicaKey, TopicId, VoterSet};
 
@@ -47,10 +48,12 @@ pub fn summarize_source(
     });
 
     // A torn write looks the same as an acknowledged batch in which a bit has flipped.
-    let may_lack_tail = log.state().notes.iter().any(|note| {
+    let is_repaired = log.state().notes.iter().any(|note| {
         use RepairNote::{ClearedLog, LostTail, NoSegments, TornTail};
         matches!(note, TornTail { .. } | LostTail { .. } | ClearedLog { .. } | NoSegments { .. })
     });
+
+    let marker = log.dir().join(METADATA_PARTITION_DIR).join(INCOMPLETE_MARKER);
 
     let summary = SourceSummary {
         end: log.end(),
@@ -58,7 +61,7 @@ pub fn summarize_source(
         is_backup: log.backup().is_some(),
         voters: voters.clone(),
         owner: log.owner().filter(|_| log.end().offset > Offset::ZERO),
-        may_lack_tail,
+        may_lack_tail: is_repaired || log.vfs().exists(&marker),
         recoveries: earlier_recoveries(&LogFiles::list(log.vfs(), log.dir())?),
     };
     Ok((summary, voters))

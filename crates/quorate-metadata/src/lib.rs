@@ -91,6 +91,7 @@ mod recovery;
 mod safe_defaults;
 pub mod shards;
 mod snapshot;
+mod store_settings;
 #[cfg(feature = "serde")]
 mod string_keys;
 mod table_error;
@@ -147,6 +148,11 @@ pub mod __private {
     };
     pub use crate::snapshot::excerpt::excerpt;
     pub use crate::topics::partition_selection::{SelectionChunk, SelectionPosition, select_chunk};
+
+    /// The settings that a store obeys.
+    pub mod store_settings {
+        pub use crate::store_settings::*;
+    }
 
     /// The watermarks of a store's nodes.
     pub mod watermarks {

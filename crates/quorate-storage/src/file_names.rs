@@ -17,6 +17,9 @@ pub const LEADER_EPOCH_CHECKPOINT: &str = "leader-epoch-checkpoint";
 /// The topic id of the metadata log.
 pub const PARTITION_METADATA: &str = "partition.metadata";
 
+/// Exists beside a broker's metadata log while the broker has newer records in memory.
+pub const INCOMPLETE_MARKER: &str = "incomplete";
+
 /// The kind of a file in the metadata log's directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LogFileKind {

@@ -17,9 +17,13 @@ use crate::history::LogHistory;
 use crate::log::SegmentLog;
 use crate::messages::{Body, Fetch, Peer, entry_bytes};
 use crate::round::Round;
+use crate::writers::time_of_write;
 
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(10);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// How long a full follower outside the ISR pauses after it has discarded entries.
+const FULL_PAUSE: Duration = Duration::from_secs(30);
 
 /// A larger response is written in a job.
 pub(crate) const SMALL_RESPONSE_BYTES: usize = 256 << 10;
@@ -31,6 +35,7 @@ pub(crate) struct Follower {
     sent: Option<ReplicaFetchRequest>,
     retry_at: Option<MonoTime>,
     backoff: Backoff,
+    paused_until: MonoTime,
     /// The leader's commits wait for such a follower even before it is in the ISR.
     has_caught_up: bool,
 }
@@ -43,6 +48,7 @@ impl Follower {
             sent: None,
             retry_at: None,
             backoff: Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY),
+            paused_until: MonoTime::ZERO,
             has_caught_up: false,
         }
     }
@@ -85,6 +91,10 @@ impl Follower {
             }
         }
 
+        if round.now < self.paused_until && replica.directory().is_out_of_space() {
+            return round.wake_at(round.now + MAX_RETRY_DELAY);
+        }
+
         debug_assert_eq!(replica.log().synced_end(), Some(request.offset), "an unsynced fetch");
         self.sent = Some(request);
         self.retry_at = None;
@@ -97,10 +107,13 @@ impl Follower {
     fn apply_response(
         &mut self,
         replica: &mut PartitionReplica<SegmentLog>,
-        response: ReplicaFetchResponse,
+        mut response: ReplicaFetchResponse,
         history: Bytes,
         round: &mut Round,
     ) {
+        if let Ok(FetchedData::Entries { entries, .. }) = &mut response.result {
+            entries.truncate(replica.log().count_in_one_window(entries));
+        }
         let is_empty = response.is_empty();
         let is_small = entry_bytes(&response) < SMALL_RESPONSE_BYTES;
         let leader_high_watermark = match response.result {
@@ -115,6 +128,10 @@ impl Follower {
         let has_committed = leader_high_watermark.is_some_and(|end| end <= replica.log().end());
         self.has_caught_up = result.is_ok() && is_small && has_committed;
 
+        let has_discarded = result == Err(ErrorCode::KafkaStorageError) && !is_empty;
+        if has_discarded && leader_high_watermark.is_some() && !self.leader.is_in_isr {
+            self.paused_until = round.now + FULL_PAUSE;
+        }
         if result.is_ok() && !is_empty {
             self.backoff.on_success();
         } else if (result.is_err() || !self.leader.is_in_isr) && self.retry_at.is_none() {
@@ -124,10 +141,11 @@ impl Follower {
 }
 
 fn needs_disk(log: &SegmentLog, response: &ReplicaFetchResponse) -> bool {
-    let is_small_append = matches!(response.result, Ok(FetchedData::Entries { .. }))
-        && entry_bytes(response) < SMALL_RESPONSE_BYTES
-        && !log.is_segment_full();
-    !response.is_empty() && !is_small_append
+    let Ok(FetchedData::Entries { entries, .. }) = &response.result else {
+        return !response.is_empty();
+    };
+    entry_bytes(response) >= SMALL_RESPONSE_BYTES
+        || entries.first().is_some_and(|first| log.is_segment_full(time_of_write(&first.data)))
 }
 
 /// Skips the entries that the leader has trimmed, but learns their epochs and their writers.

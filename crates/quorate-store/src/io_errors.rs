@@ -7,8 +7,13 @@ use std::path::Path;
 /// `ENFILE` and `EMFILE`, which have no `ErrorKind`.
 const TOO_MANY_OPEN_FILES: [i32; 2] = [23, 24];
 
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct NoDescriptor(String);
+
 pub(crate) fn lacks_descriptor(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| TOO_MANY_OPEN_FILES.contains(&code))
+        || error.get_ref().is_some_and(|cause| cause.is::<NoDescriptor>())
 }
 
 /// Whether the error says that a log's bytes are wrong, missing or unreadable.
@@ -18,13 +23,17 @@ pub(crate) fn is_damage(error: &io::Error) -> bool {
 
 /// Also names the file.
 pub(crate) fn classify(path: &Path, error: io::Error) -> io::Error {
+    let text = format!("{}: {error}", path.display());
+    if lacks_descriptor(&error) {
+        return io::Error::new(io::ErrorKind::ResourceBusy, NoDescriptor(text));
+    }
+
     let kind = match error.kind() {
-        _ if lacks_descriptor(&error) => io::ErrorKind::ResourceBusy,
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => io::ErrorKind::ResourceBusy,
         io::ErrorKind::NotFound => io::ErrorKind::InvalidData,
         kind => kind,
     };
-    io::Error::new(kind, format!("{}: {error}", path.display()))
+    io::Error::new(kind, text)
 }
 
 /// Separates damage, as the inner error, from the errors of the disk and of the process.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_broker::__private::store::{ReplicaAccess, can_commit, do_logs_match};
+use quorate_broker::__private::store::{ReplicaAccess, can_commit, do_logs_match, is_out_of_space};
 use quorate_broker::replicas::{
     FetchedData, PartitionReplica, ReplicaFetchRequest, ReplicaFetchResponse, ReplicaLog, SharedIsr,
 };
@@ -56,6 +56,8 @@ pub(crate) struct Leader {
     /// The bytes that the log had appended at the last response to each follower.
     bytes_at_response: BTreeMap<NodeId, usize>,
     began_at: Option<WallTime>,
+    /// Whether the epoch begins with the entry that commits the earlier epochs.
+    has_empty_entry: bool,
 }
 
 impl Leader {
@@ -70,12 +72,22 @@ impl Leader {
             announce_at: None,
             bytes_at_response: BTreeMap::new(),
             began_at: None,
+            has_empty_entry: false,
         }
     }
 
-    pub(crate) fn on_write(&mut self, log: &SegmentLog, write: PendingWrite, round: &mut Round) {
-        if self.needs_append(log, &write, round) {
-            self.queued.push_back(write);
+    /// The retry of a stored write succeeds, even if the topic's `max_bytes` were lowered since.
+    pub(crate) fn on_write(
+        &mut self,
+        log: &SegmentLog,
+        write: PendingWrite,
+        max_bytes: usize,
+        round: &mut Round,
+    ) {
+        match write.data.len() {
+            _ if !self.needs_append(log, &write, round) => {}
+            bytes if bytes > max_bytes => round.fail(&write.caller, StoreError::TooLarge { bytes }),
+            _ => self.queued.push_back(write),
         }
     }
 
@@ -107,9 +119,13 @@ impl Leader {
     ) {
         self.began_at.get_or_insert(round.wall);
         if is_disk_refusing {
-            self.queued
-                .drain(..)
-                .for_each(|write| round.fail(&write.caller, StoreError::OutOfSpace));
+            // Only the error about descriptors allows that its write may still be stored.
+            let error = replica.log().refusal_or(StoreError::OutOfSpace);
+            if error.may_have_taken_effect() {
+                self.acknowledge_commits(round);
+                self.appended.drain(..).for_each(|(caller, _)| round.fail(&caller, error.clone()));
+            }
+            self.queued.drain(..).for_each(|write| round.fail(&write.caller, error.clone()));
         }
         self.append_batch(replica, round);
         self.commit_earlier_epochs(replica, round);
@@ -182,7 +198,7 @@ impl Leader {
         if has_batch || round.is_backlogged {
             return;
         }
-        if replica.log().is_segment_full() && !round.is_in_job() {
+        if replica.log().is_segment_full(Some(round.wall)) && !round.is_in_job() {
             return round.request_job();
         }
 
@@ -201,7 +217,9 @@ impl Leader {
                 let error = match error {
                     _ if replica.is_offline() => StoreError::Unavailable,
                     // The disk lacks the room, or must first be measured again.
-                    ErrorCode::KafkaStorageError => StoreError::OutOfSpace,
+                    ErrorCode::KafkaStorageError => {
+                        replica.log().refusal_or(StoreError::OutOfSpace)
+                    }
                     error => StoreError::of_leader(error),
                 };
                 batch.iter().for_each(|write| round.fail(&write.caller, error.clone()));
@@ -237,15 +255,19 @@ impl Leader {
     }
 
     /// Rule 5 of the store. After a refusal, the next poll tries again.
-    fn commit_earlier_epochs(&self, replica: &mut PartitionReplica<SegmentLog>, round: &mut Round) {
+    fn commit_earlier_epochs(
+        &mut self,
+        replica: &mut PartitionReplica<SegmentLog>,
+        round: &mut Round,
+    ) {
         let end = replica.log().end();
         if end != self.epoch_start || self.isr.high_watermark() >= end || !can_commit(&self.isr) {
             return;
         }
-        if replica.log().is_segment_full() && !round.is_in_job() {
+        if replica.log().is_segment_full(None) && !round.is_in_job() {
             return round.request_job();
         }
-        let _ = replica.append_empty();
+        self.has_empty_entry = replica.append_empty().is_ok();
     }
 
     fn serve_fetches(&mut self, replica: &mut PartitionReplica<SegmentLog>, round: &mut Round) {
@@ -254,16 +276,30 @@ impl Leader {
         let is_announcing = self.announce_at.is_some_and(|at| at <= round.now);
 
         self.fetches.retain(|_, fetch| {
-            let has_news = fetch.request.offset < replica.log().end()
-                || (is_announcing && fetch.high_watermark < high_watermark);
+            let offset = fetch.request.offset;
+            let storable_end = match is_out_of_space(&self.isr, fetch.request.follower) {
+                // Such a follower stores only what it needs to join the ISR of a new leader.
+                true if offset < high_watermark => offset,
+                true => self.epoch_start + i64::from(self.has_empty_entry),
+                false => replica.log().end(),
+            };
+            let has_news =
+                offset < storable_end || (is_announcing && fetch.high_watermark < high_watermark);
             if !has_news && !fetch.needs_response {
-                return true;
+                // A full member leaves the ISR when it repeats a fetch that entries have waited
+                // for.
+                let lacks_entries = offset < replica.log().end();
+                if lacks_entries {
+                    refuse_fetch(fetch.request, ErrorCode::KafkaStorageError, round);
+                }
+                return !lacks_entries;
             }
 
-            let offset = fetch.request.offset;
             let is_recent = offset >= high_watermark.max(self.epoch_start);
             let has_diverged = replica.log().epoch_at(offset - 1) != fetch.request.last_epoch;
-            if (has_diverged || !replica.log().has_in_memory(offset)) && !round.is_in_job() {
+            let needs_file = !replica.log().has_in_memory(offset)
+                && (offset < storable_end || offset < replica.log().start().offset);
+            if (has_diverged || needs_file) && !round.is_in_job() {
                 round.request_job();
                 return true;
             }
@@ -272,7 +308,7 @@ impl Leader {
             let earlier = self.bytes_at_response.insert(fetch.request.follower, appended_bytes);
             let added = appended_bytes.wrapping_sub(earlier.unwrap_or(appended_bytes));
             let min_bytes = (!is_recent).then(|| added.saturating_mul(2).min(MAX_COPY_BYTES));
-            let keeps_waiting = respond(replica, fetch.request, min_bytes, round);
+            let keeps_waiting = respond(replica, fetch.request, storable_end, min_bytes, round);
             *fetch = Fetch { high_watermark, needs_response: false, ..*fetch };
             keeps_waiting
         });
@@ -298,28 +334,34 @@ impl Leader {
     }
 }
 
-/// `copy_bytes` is the least that a follower should get which lacks older entries than the last
-/// batch. Returns whether the response has only a high watermark, so that the fetch keeps waiting.
+/// The response has no entries from `end` on. `copy_bytes` is the least that a follower should get
+/// which lacks older entries than the last batch. Returns whether the response has only a high
+/// watermark, so that the fetch keeps waiting.
 fn respond(
     replica: &mut PartitionReplica<SegmentLog>,
     request: ReplicaFetchRequest,
+    end: Offset,
     copy_bytes: Option<usize>,
     round: &mut Round,
 ) -> bool {
     let max_bytes = copy_bytes.map_or(2 * BATCH_BYTES, |bytes| bytes.max(COPY_BYTES));
-    let mut result = replica.read_fetch(request, max_bytes);
+    let mut result = replica.read_fetch(request, if request.offset < end { max_bytes } else { 0 });
 
     // A read ends with its segment, which may hold no more than one batch.
     if let (Ok(FetchedData::Entries { entries, .. }), Some(wanted)) = (&mut result, copy_bytes) {
         let mut missing = wanted.saturating_sub(memory_of(entries));
-        while let Some(end) = entries.last().map(|last| last.end)
+        while let Some(from) = entries.last().map(|last| last.end)
             && missing > 0
-            && end < replica.log().end()
-            && let Ok(more) = replica.call_log(|log| log.read(end, missing))
+            && from < end
+            && let Ok(more) = replica.call_log(|log| log.read(from, missing))
         {
             missing = missing.saturating_sub(memory_of(&more));
             entries.extend(more);
         }
+    }
+
+    if let Ok(FetchedData::Entries { entries, .. }) = &mut result {
+        entries.truncate(entries.partition_point(|entry| entry.end <= end));
     }
 
     let mut history = Bytes::new();

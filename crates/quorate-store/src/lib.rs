@@ -15,7 +15,8 @@
 //! | `storage` | opens, measures and removes replicas for the broker |
 //! | `scrub` | reads all entries in the background, to find damage |
 //! | `hosted` | holds the open replicas for the modules above |
-//! | `replica` | gives one partition its role, its syncs, its watermark and its retention |
+//! | `replica` | gives one partition its role, its syncs and its watermark |
+//! | `retention` | removes the entries that are due |
 //! | `leader`, `follower`, `reads` | serve the writes, fetches and reads of that partition |
 //! | `mender` | exchanges the entries that damaged logs lack |
 //! | `round` | collects what one turn of a replica produces |
@@ -97,6 +98,7 @@ mod node;
 mod reads;
 mod replica;
 mod requests;
+mod retention;
 mod round;
 mod scrub;
 mod storage;

@@ -31,6 +31,8 @@ const PULSE_INTERVAL: Duration = Duration::from_secs(1);
 /// A node that only serves reads would otherwise judge its followers by one old sync.
 const SYNC_TIME_LIFETIME: Duration = Duration::from_secs(30);
 
+const SLOW_FLUSH_TIME: Duration = Duration::from_millis(700);
+
 /// The small corrections of a clock are no jumps.
 const MAX_CLOCK_STEP_MS: i64 = 1000;
 
@@ -88,8 +90,8 @@ pub struct StoreNode {
     copies: BTreeMap<NodeId, CopyQueue>,
     /// The replicas that keep their turn at a leader until they have synced its large response.
     storing: BTreeMap<PartitionId, NodeId>,
-    /// The directories whose watermarks are being flushed.
-    flushing: BTreeSet<DirectoryId>,
+    /// The directories whose watermarks are being flushed, and since when.
+    flushing: BTreeMap<DirectoryId, MonoTime>,
     /// The end of the pause after the last flush.
     next_flush: Option<MonoTime>,
     scrub: Scrub,
@@ -101,6 +103,7 @@ pub struct StoreNode {
     now: MonoTime,
     wall: WallTime,
     steady_since: WallTime,
+    confirmed: Option<WallTime>,
     outputs: VecDeque<StoreOutput>,
 }
 
@@ -118,7 +121,7 @@ impl StoreNode {
             queued_bytes: 0,
             copies: BTreeMap::new(),
             storing: BTreeMap::new(),
-            flushing: BTreeSet::new(),
+            flushing: BTreeMap::new(),
             next_flush: None,
             scrub: Scrub::default(),
             link: None,
@@ -126,6 +129,7 @@ impl StoreNode {
             now: MonoTime::ZERO,
             wall: WallTime(0),
             steady_since: WallTime(0),
+            confirmed: None,
             outputs: VecDeque::new(),
         }
     }
@@ -277,18 +281,17 @@ impl StoreNode {
 
     fn set_time(&mut self, now: MonoTime, mut wall: WallTime) {
         let directory = self.link.is_none().then(|| self.replicas.any_directory()).flatten();
-        let new_link = directory.as_ref().map(StoreLink);
-        if let Some(link) = new_link {
+        if let Some(link) = directory.as_ref().map(StoreLink) {
             self.link = Some((link.work(), link.clock()));
         }
 
         if let Some((work, clock)) = &self.link {
             wall = clock.correct(now, wall);
+            self.confirmed = clock.confirmed(now);
             if self.pulse.as_ref().is_none_or(|(due, _)| *due <= now) {
                 self.pulse = Some((now + PULSE_INTERVAL, work.begin(now, None)));
             }
         }
-        new_link.into_iter().for_each(StoreLink::request_heartbeat);
 
         if wall.0 < self.wall.0.saturating_sub(MAX_CLOCK_STEP_MS) {
             self.steady_since = wall;
@@ -318,9 +321,10 @@ impl StoreNode {
 
         let registry = self.replicas.lock();
         let changed = registry.watermarks.values().filter(|file| file.needs_flush());
-        let due = changed.filter(|file| self.flushing.insert(file.directory.id()));
+        let due = changed.filter(|file| !self.flushing.contains_key(&file.directory.id()));
         let due = Vec::from_iter(due.cloned());
         drop(registry);
+        self.flushing.extend(due.iter().map(|file| (file.directory.id(), now)));
 
         self.next_flush = (!due.is_empty()).then(|| now + FLUSH_INTERVAL);
         due.into_iter().for_each(|file| self.start_job(Job::Flush(file)));
@@ -350,10 +354,17 @@ impl StoreNode {
     fn new_round(&self, partition: PartitionId) -> Round {
         let mut round = Round::new(partition, self.now, self.wall);
         round.steady_since = self.steady_since;
+        round.confirmed = self.confirmed;
         round.is_backlogged = self.jobs.is_backlogged(partition.topic);
         if self.now < self.sync_time.1 {
             round.sync_time = self.sync_time.0;
         }
+
+        // When all disks become slow at once, this node's sync of a batch may have been the last
+        // quick one. The flush after the previous commit then shows that the follower is no worse.
+        let flush_times = self.flushing.values().map(|since| self.now.since(*since));
+        let slow_flushes = flush_times.filter(|time| *time >= SLOW_FLUSH_TIME);
+        round.sync_time = slow_flushes.fold(round.sync_time, Duration::max);
         round
     }
 

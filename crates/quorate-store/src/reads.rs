@@ -208,13 +208,18 @@ fn read_entries(
     let mut from = read.from.max(Offset::ZERO);
     let start = replica.log().start().offset;
     if from < start {
-        return Err(StoreError::Expired { start });
+        // A reader that has missed only empty entries has missed nothing.
+        let history = replica.call_log(|log| log.read_first_history()).ok();
+        if history.and_then(|it| it.writers.last_write()).is_none_or(|(last, _)| from <= last) {
+            return Err(StoreError::Expired { start });
+        }
+        from = start;
     }
 
     // An empty result must mean that nothing follows, so the empty entries are skipped.
     loop {
         let read = replica.read_to_high_watermark(from, max_bytes);
-        let read = read.map_err(|_| StoreError::Unavailable)?;
+        let read = read.map_err(|_| replica.log().refusal_or(StoreError::Unavailable))?;
         assert!(read.first().is_none_or(|first| first.offset == from), "a read skips an entry");
 
         let mut entries = Vec::new();

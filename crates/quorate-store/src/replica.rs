@@ -1,4 +1,4 @@
-//! One replica of a store: its role, its syncs, its watermark and its retention.
+//! One replica of a store: its role, its syncs and its watermark.
 
 use std::io;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use quorate_broker::__private::store::{LogDescription, ReplicaAccess, StoreLink,
 use quorate_broker::replicas::{
     AssignedReplica, LeadershipCheck, PartitionReplica, ReplicaLog, ReplicaRole,
 };
+use quorate_metadata::__private::store_settings::StoreSettings;
 use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Offset};
 
@@ -19,16 +20,12 @@ use crate::log::{FinishedSync, SegmentLog};
 use crate::mender::{Mender, refuse_supply};
 use crate::messages::Body;
 use crate::reads::{PendingRead, Reads};
-use crate::requests::{StoreError, StoreRequest};
+use crate::requests::{MAX_ENTRY_BYTES, StoreError, StoreRequest};
+use crate::retention::Retention;
 use crate::round::{POLL_INTERVAL, Round};
 use crate::watermarks::ScrubPosition;
 
-/// A retention frees whole segments, so they are a quarter of its size, but at least this large.
-const MIN_SEGMENT_BYTES: u64 = 4096;
-
 const SYNC_RETRY_DELAY: Duration = Duration::from_millis(200);
-const TRIM_RETRY_DELAY: Duration = Duration::from_secs(1);
-const KEPT_FILES_CHECK_INTERVAL: Duration = Duration::from_hours(1);
 
 /// A role that the storage has left for the replica's next job, with the limit on its segments.
 pub(crate) type NextRole = Arc<Mutex<Option<(AssignedReplica, u64)>>>;
@@ -77,8 +74,8 @@ pub(crate) struct StoreReplica {
     sync_retry_at: Option<MonoTime>,
     /// What the broker has last learned of the log.
     described_trust: LogTrust,
-    retention_bytes: Option<u64>,
-    next_trim: MonoTime,
+    retention: Retention,
+    max_entry_bytes: usize,
 }
 
 impl StoreReplica {
@@ -93,8 +90,8 @@ impl StoreReplica {
             mender: Mender::default(),
             is_syncing: false,
             sync_retry_at: None,
-            retention_bytes: None,
-            next_trim: MonoTime::ZERO,
+            retention: Retention::default(),
+            max_entry_bytes: MAX_ENTRY_BYTES,
         }
     }
 
@@ -117,12 +114,12 @@ impl StoreReplica {
         });
         self.replica.assign(assigned);
 
-        // As in Kafka, a missing or negative value keeps everything.
-        let retention = assigned.configs.get("retention.bytes");
-        self.retention_bytes = retention.and_then(|text| text.trim().parse().ok());
-        let by_retention = self.retention_bytes.map_or(u64::MAX, |bytes| bytes / 4);
-        let segment_bytes = segment_bytes.min(by_retention.max(MIN_SEGMENT_BYTES));
-        self.replica.log_mut().set_max_segment_bytes(segment_bytes);
+        let settings = StoreSettings::of_topic(&assigned.configs);
+        self.max_entry_bytes = settings.max_entry_bytes;
+        self.retention.configure(settings);
+        let mut limits = self.retention.segment_limits();
+        limits.bytes = limits.bytes.min(segment_bytes);
+        self.replica.log_mut().set_segment_limits(limits);
 
         let role = match (&assigned.role, &self.role) {
             (ReplicaRole::Leader(isr), Role::Leader(leader)) if *isr == leader.isr => return,
@@ -240,9 +237,9 @@ impl StoreReplica {
         self.begin_sync(round);
         self.reads.serve(&mut self.replica, round);
         if is_whole {
-            self.apply_retention(round);
+            self.retention.apply(&mut self.replica, round);
         }
-        self.expire_kept_files(round);
+        self.retention.expire_kept_files(&mut self.replica, round);
         self.store_watermark();
 
         let log = self.replica.log();
@@ -306,21 +303,6 @@ impl StoreReplica {
         }
     }
 
-    fn expire_kept_files(&mut self, round: &mut Round) {
-        if !self.replica.log().has_kept_files() {
-            return;
-        }
-
-        round.wake_at(round.now + KEPT_FILES_CHECK_INTERVAL);
-        if !self.replica.log_mut().are_kept_files_needless(round.wall) {
-            return;
-        }
-        if !round.is_in_job() {
-            return round.request_job();
-        }
-        let _ = self.replica.call_log(SegmentLog::delete_kept_files);
-    }
-
     fn handle(&mut self, input: Input, round: &mut Round) {
         let partition = round.partition;
         let check = |leader_epoch, number| LeadershipCheck { partition, leader_epoch, number };
@@ -329,15 +311,17 @@ impl StoreReplica {
             (Input::Synced(result), _) => {
                 self.is_syncing = false;
                 self.sync_retry_at = None;
-                let result =
-                    self.replica.complete_sync(|log| result.map(|sync| log.complete_sync(sync)));
+                let result = self.replica.complete_sync(|log| {
+                    log.note_result(result).map(|sync| log.complete_sync(sync))
+                });
                 if result.is_err() {
                     self.delay_sync(round);
                 }
             }
 
             (Input::Request(caller, StoreRequest::Write(id, data)), Role::Leader(leader)) => {
-                leader.on_write(self.replica.log(), PendingWrite { caller, id, data }, round);
+                let write = PendingWrite { caller, id, data };
+                leader.on_write(self.replica.log(), write, self.max_entry_bytes, round);
             }
             (Input::Request(caller, StoreRequest::Read { freshness, from, max_bytes }), _) => {
                 let read = PendingRead { caller, freshness, from, max_bytes };
@@ -395,24 +379,5 @@ impl StoreReplica {
     fn delay_sync(&mut self, round: &mut Round) {
         self.sync_retry_at = Some(round.now + SYNC_RETRY_DELAY);
         round.wake_at(round.now + SYNC_RETRY_DELAY);
-    }
-
-    fn apply_retention(&mut self, round: &mut Round) {
-        let Some(start) = self.retention_bytes.and_then(|bytes| {
-            self.replica.log().start_for_retention(bytes, self.replica.high_watermark())
-        }) else {
-            return;
-        };
-
-        assert!(start <= self.replica.high_watermark(), "an uncommitted entry would expire");
-
-        if round.now < self.next_trim {
-            round.wake_at(self.next_trim);
-        } else if !round.is_in_job() {
-            round.request_job();
-        } else if self.replica.trim(start).is_err() {
-            self.next_trim = round.now + TRIM_RETRY_DELAY;
-            round.wake_at(self.next_trim);
-        }
     }
 }

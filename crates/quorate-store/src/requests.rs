@@ -1,11 +1,12 @@
 //! What a user asks of the store, and what the store responds.
 
 use bytes::Bytes;
+use quorate_metadata::__private::store_settings;
 use quorate_metadata::PartitionId;
 use quorate_types::{ErrorCode, LeaderEpoch, Offset, Uuid, WallTime};
 
 /// The size of the largest write: 4 MiB.
-pub const MAX_ENTRY_BYTES: usize = 4 << 20;
+pub const MAX_ENTRY_BYTES: usize = store_settings::MAX_ENTRY_BYTES;
 
 /// Identifies a write, so that a retry is not stored twice. Take it from a `WriteIds`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -92,8 +93,11 @@ pub enum StoreError {
     /// The replica or its disk has failed, or the node has stopped.
     #[error("the replica has failed or its node has stopped; retry at the next leader")]
     Unavailable,
-    /// The data is larger than [`MAX_ENTRY_BYTES`].
-    #[error("the write has {bytes} bytes, and the limit is {MAX_ENTRY_BYTES}; split it")]
+    /// The data is larger than [`MAX_ENTRY_BYTES`], or than the topic's `max.message.bytes`.
+    #[error(
+        "the write has {bytes} bytes, and the limit is {MAX_ENTRY_BYTES} or the topic's \
+         max.message.bytes; split it"
+    )]
     TooLarge {
         /// The size of the data.
         bytes: usize,
@@ -120,6 +124,11 @@ pub enum StoreError {
          election has removed it"
     )]
     UnknownToken,
+    /// The node's process cannot open another file.
+    #[error(
+        "the node has reached its limit of open files; raise it (ulimit -n), or close connections"
+    )]
+    TooManyOpenFiles,
 }
 
 impl StoreError {
@@ -137,7 +146,7 @@ impl StoreError {
         use StoreError::*;
         match self {
             NotLeader | LeaderChanged | NotEnoughReplicas | TimedOut | Overloaded | OutOfSpace
-            | Unavailable => true,
+            | Unavailable | TooManyOpenFiles => true,
             TooLarge { .. }
             | IdSuperseded
             | IdTooOld
@@ -151,7 +160,10 @@ impl StoreError {
     /// attempts with the same id.
     pub fn may_have_taken_effect(&self) -> bool {
         use StoreError::*;
-        matches!(self, LeaderChanged | TimedOut | Unavailable | IdSuperseded | IdTooOld)
+        matches!(
+            self,
+            LeaderChanged | TimedOut | Unavailable | IdSuperseded | IdTooOld | TooManyOpenFiles
+        )
     }
 }
 

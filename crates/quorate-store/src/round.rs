@@ -19,6 +19,8 @@ pub(crate) struct Round {
     pub partition: PartitionId,
     pub now: MonoTime,
     pub wall: WallTime,
+    /// A time that has passed even if one clock is wrong, if the node knows one.
+    pub confirmed: Option<WallTime>,
     /// The time since which the wall clock has not jumped back.
     pub steady_since: WallTime,
     /// How long a sync takes on this node.
@@ -51,6 +53,7 @@ impl Round {
             partition,
             now,
             wall,
+            confirmed: None,
             steady_since: wall,
             sync_time: Duration::ZERO,
             read_time: Duration::ZERO,

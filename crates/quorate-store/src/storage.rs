@@ -14,11 +14,11 @@ use quorate_broker::replicas::{
 };
 use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_metadata::PartitionId;
-use quorate_storage::vfs::Vfs;
+use quorate_storage::vfs::{DirEntry, Vfs};
 use quorate_types::{DirectoryId, DiskSpace};
 
 use crate::hosted::{HostedReplica, HostedReplicas};
-use crate::log::{LogFile, LogFiles, SegmentLog};
+use crate::log::{LogFile, LogFiles, SegmentLog, parse_stray};
 use crate::replica::StoreReplica;
 use crate::round::Round;
 use crate::watermarks::{WatermarkSlot, Watermarks};
@@ -42,8 +42,8 @@ pub struct StoreStorage {
     pub max_segment_bytes: u64,
     vfs: Arc<dyn Vfs>,
     replicas: HostedReplicas,
-    /// The files of the logs that are not open.
-    found: BTreeMap<(DirectoryId, PartitionId), BTreeSet<LogFile>>,
+    /// The files of the partitions whose logs are not open.
+    found: BTreeMap<(DirectoryId, PartitionId), LogFiles>,
     /// For each directory: the bytes outside the open logs, and how often they may be used again.
     other_bytes: BTreeMap<DirectoryId, (u64, u32)>,
 }
@@ -71,27 +71,40 @@ impl StoreStorage {
         &self.replicas
     }
 
-    fn list_logs(
-        &self,
-        directory: &ReplicaDirectory,
-    ) -> io::Result<BTreeMap<PartitionId, BTreeSet<LogFile>>> {
-        let mut logs: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        for entry in self.vfs.list(directory.path())? {
-            if let Some((partition, file)) = LogFile::parse(&entry.name) {
-                logs.entry(partition).or_default().insert(file);
-            }
-        }
-        Ok(logs)
-    }
-
     fn take_files(&mut self, partition: PartitionId, directory: &ReplicaDirectory) -> LogFiles {
         self.other_bytes.remove(&directory.id());
-        LogFiles {
-            vfs: self.vfs.clone(),
-            directory: directory.path().to_owned(),
-            partition,
-            existing: self.found.remove(&(directory.id(), partition)).unwrap_or_default(),
+        let found = self.found.remove(&(directory.id(), partition));
+        found.unwrap_or_else(|| LogFiles::new(self.vfs.clone(), directory.path(), partition))
+    }
+
+    fn put_files(&mut self, directory: &ReplicaDirectory, files: LogFiles) {
+        if !files.existing.is_empty() || !files.strays.is_empty() {
+            self.found.insert((directory.id(), files.partition), files);
         }
+    }
+
+    /// Notes the files of all logs.
+    fn find_logs(&mut self, directory: &ReplicaDirectory) -> io::Result<()> {
+        for DirEntry { name, .. } in self.vfs.list(directory.path())? {
+            let parsed = LogFile::parse(&name);
+            if let Some(partition) = parsed.map(|(partition, _)| partition).or(parse_stray(&name)) {
+                let mut files = self.take_files(partition, directory);
+                match parsed {
+                    Some((_, file)) => files.existing.insert(file),
+                    None => files.strays.insert(name),
+                };
+                self.put_files(directory, files);
+            } else if name.strip_suffix(".tmp").and_then(LogFile::parse).is_some() {
+                // An interrupted mend has left a copy of entries, which would never expire.
+                self.vfs.remove(&directory.path().join(name))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn found_in(&self, directory: &ReplicaDirectory) -> impl Iterator<Item = &LogFiles> {
+        let id = directory.id();
+        self.found.iter().filter(move |((of_log, _), _)| *of_log == id).map(|(_, files)| files)
     }
 
     /// The watermark of a replica that is being opened.
@@ -128,7 +141,7 @@ impl StoreStorage {
         let log = SegmentLog::open(&mut files, watermark, closed_end);
         let log = log.and_then(|log| check_only_replica(log, &files, directory));
         let log = log.inspect_err(|error| {
-            self.found.insert((directory.id(), partition), files.existing);
+            self.put_files(directory, files);
             if !matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::ResourceBusy) {
                 directory.fail(error);
             }
@@ -212,10 +225,9 @@ impl ReplicaStorage for StoreStorage {
         self.replicas.set_scrub_position(watermarks.scrub_position());
         self.replicas.lock().watermarks.insert(directory.id(), Arc::new(watermarks));
 
-        let logs = self.list_logs(directory)?;
-        let partitions = logs.keys().copied().collect();
-        self.found.extend(logs.into_iter().map(|(id, files)| ((directory.id(), id), files)));
-        Ok(partitions)
+        self.find_logs(directory)?;
+        let logs = self.found_in(directory).filter(|files| !files.existing.is_empty());
+        Ok(logs.map(|files| files.partition).collect())
     }
 
     fn assign(&mut self, assigned: &AssignedReplica) -> io::Result<()> {
@@ -268,13 +280,18 @@ impl ReplicaStorage for StoreStorage {
                 && StoreLink(directory).replica(partition).has_others
             {
                 let kept = replica.log_mut().keep_everything()?;
-                self.found.insert((directory.id(), partition), kept.existing);
+                self.put_files(directory, kept);
                 return Ok(());
             }
             files = replica.log().abandon_files();
         }
 
         files.remove_all(reason == RemovalReason::Unknown)?;
+        if reason == RemovalReason::Deleted {
+            files.remove_strays()?;
+        }
+        self.put_files(directory, files);
+
         let watermarks = self.replicas.lock().watermarks.get(&directory.id()).cloned();
         watermarks.inspect(|file| file.remove(partition));
         Ok(())
@@ -326,6 +343,12 @@ impl ReplicaStorage for StoreStorage {
             self.free_room(directory);
         }
         Ok(space.map(|space| DirectoryUsage { space, replica_bytes }))
+    }
+
+    /// The quarantined files of an open log expire and are deleted with that log.
+    fn quarantined(&mut self, directory: &ReplicaDirectory) -> io::Result<Vec<(PartitionId, u64)>> {
+        let quarantining = self.found_in(directory).filter(|files| !files.strays.is_empty());
+        quarantining.map(|files| Ok((files.partition, files.stray_bytes()?))).collect()
     }
 }
 

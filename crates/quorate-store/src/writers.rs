@@ -52,6 +52,11 @@ pub(crate) fn user_data(entry: &[u8]) -> Option<&[u8]> {
     entry.get(WRITE_HEADER_BYTES..).filter(|_| entry[0] == WRITE)
 }
 
+/// The leader's stamp in an entry, or `None` if the entry is not a write.
+pub(crate) fn time_of_write(entry: &[u8]) -> Option<WallTime> {
+    Some(get_write(&mut entry.strip_prefix(&[WRITE])?, Offset::ZERO).ok()?.appended_at)
+}
+
 fn put_write(bytes: &mut Vec<u8>, id: WriteId, appended_at: WallTime) {
     bytes.put_slice(id.writer.as_bytes());
     bytes.put_u64(id.sequence);
@@ -80,6 +85,8 @@ pub(crate) struct Writers {
     by_age: BTreeSet<(WallTime, Uuid)>,
     /// The latest time in the id of a forgotten writer.
     forgotten_until: Option<WallTime>,
+    /// The offset and the stamp of the log's last write, whose writer is never forgotten.
+    last_write: Option<(Offset, WallTime)>,
 }
 
 impl Writers {
@@ -119,6 +126,17 @@ impl Writers {
         self.last_writes.contains_key(&writer)
     }
 
+    pub(crate) fn last_write(&self) -> Option<(Offset, WallTime)> {
+        self.last_write
+    }
+
+    /// The latest stamp among the writes from an offset on, or else that of the last write.
+    pub(crate) fn latest_time_from(&self, from: Offset) -> WallTime {
+        let later = self.last_writes.values().filter(|write| write.offset >= from);
+        let last = self.last_write.map(|(_, time)| time);
+        later.map(|write| write.appended_at).max().or(last).unwrap_or_default()
+    }
+
     /// How many new writers one batch may have. In a full table, one can replace an idle writer.
     pub(crate) fn room(&self) -> usize {
         MAX_WRITERS.saturating_sub(self.last_writes.len()).max(1)
@@ -147,6 +165,7 @@ impl Writers {
             write.id.time = write.id.time.max(previous.id.time);
             self.by_age.remove(&(previous.appended_at, writer));
         }
+        self.last_write = self.last_write.max(Some((write.offset, write.appended_at)));
         self.last_writes.insert(writer, write);
         self.by_age.insert((write.appended_at, writer));
     }

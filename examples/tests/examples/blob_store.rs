@@ -32,6 +32,7 @@ mod damage;
 mod full_disks;
 mod linearizability;
 mod outages;
+mod retention;
 
 /// The only data node without an SSD, unless the nodes have racks.
 const HDD: i32 = 15;

@@ -19,6 +19,7 @@ pub struct ReplicaStorageConfig {
     /// `replica.lag.time.max.ms`
     pub max_replica_lag_time: Duration,
     /// `min.insync.replicas`, unless the metadata sets it for the topic, the broker or the cluster.
+    /// For a store, only a topic can set a lower value.
     pub min_insync_replicas: usize,
     /// `inter.broker.listener.name`; `None` for the broker's first listener.
     pub inter_broker_listener: Option<String>,
@@ -44,7 +45,9 @@ impl ReplicaStorageConfig {
     pub(super) fn min_isr(&self, image: &MetadataImage, broker: NodeId, topic: TopicId) -> usize {
         let settings = Durability::new(image).of_node(broker);
         let own = image.topics().by_id(topic).and_then(|topic| settings.own_min_isr(topic.name()));
-        let least = if self.hosts_store { 2 } else { 0 };
+
+        // With ELR the cluster always has a value, which would hide a store's own higher one.
+        let least = if self.hosts_store { self.min_insync_replicas.max(2) } else { 0 };
         own.unwrap_or_else(|| settings.min_isr(None).unwrap_or(self.min_insync_replicas).max(least))
     }
 }

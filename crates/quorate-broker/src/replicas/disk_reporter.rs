@@ -31,7 +31,7 @@ const MAX_MEASURING_TIME: Duration = Duration::from_millis(500);
 
 /// The bytes of a report's own fields, of a directory, of a topic, of a size, and of the mark of a
 /// paused copy.
-const HEADER_BYTES: usize = 70;
+const HEADER_BYTES: usize = 80;
 const DIRECTORY_BYTES: usize = 16;
 const TOPIC_BYTES: usize = 19;
 const SIZE_BYTES: usize = 13;
@@ -92,6 +92,7 @@ pub(crate) struct DiskReporter {
     pub(super) paused: PausedCopies,
     pub(super) out_of_space: Vec<DirectoryId>,
     pub(super) hang: Option<Hang>,
+    pub(super) quarantined_bytes: u64,
 }
 
 /// Where a replica that is being added may not grow.
@@ -278,6 +279,7 @@ impl DiskReporter {
         report.is_hung = self.hang.is_some();
         report.is_hang_harmless = self.hang.is_some_and(Hang::is_harmless);
         report.commits_while_moving = true;
+        report.quarantined_bytes = bytes_to_wire(self.quarantined_bytes);
         report.add_to(&mut request.unknown_tags);
 
         // If this heartbeat is lost, the sizes have their next turn later.

@@ -16,13 +16,16 @@ use std::time::Duration;
 use quorate_metadata::{Delta, PartitionId};
 use quorate_protocol::extensions::{ClockError, Extension};
 use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
-use quorate_types::{BrokerEpoch, DirectoryId, ErrorCode, MonoTime, NodeId, Offset};
+use quorate_types::{
+    BrokerEpoch, DirectoryId, ErrorCode, MonoTime, NodeId, Offset, TopicId, WallTime,
+};
 
 use super::agreed_clock::AgreedClock;
 use super::disk_monitor::DiskMonitor;
 use super::disk_reporter::{DiskReporter, RunningMeasurement};
 use super::hang_detector::Activity;
 use super::isr_shrink_log::IsrShrinkLog;
+use super::known_topics::KnownTopics;
 use super::local_metadata::LocalMetadata;
 use super::log_reporter::LogReporter;
 use super::notifications::Notification;
@@ -34,6 +37,9 @@ use super::{PartitionIsr, ReplicaDirectory, ReplicaStorageConfig, StorageJob, St
 use crate::RequestNumber;
 use crate::clean_shutdown::ClosedReplicas;
 use crate::isr::{CommittedIsr, IsrChange};
+
+/// An operator may delete quarantined files at any time.
+const QUARANTINE_LIST_INTERVAL: Duration = Duration::from_secs(3);
 
 /// What the other parts of the broker have to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,6 +117,10 @@ pub struct LocalReplicas {
     isr_shrinks: IsrShrinkLog,
     store_monitor: StoreMonitor,
     store_clock: AgreedClock,
+    /// The time of the last tick.
+    now: MonoTime,
+    /// When a measurement is to list the quarantined records again.
+    next_quarantine_list: Option<MonoTime>,
 }
 
 impl LocalReplicas {
@@ -131,6 +141,8 @@ impl LocalReplicas {
             isr_shrinks: IsrShrinkLog::default(),
             store_monitor: StoreMonitor::default(),
             store_clock: AgreedClock::default(),
+            now: MonoTime::ZERO,
+            next_quarantine_list: Some(MonoTime::ZERO),
         }
     }
 
@@ -193,9 +205,18 @@ impl LocalReplicas {
         }
     }
 
-    pub(crate) fn correct_clock(&self, id: RequestNumber, response: &BrokerHeartbeatResponse) {
+    pub(crate) fn set_wall_time(&self, now: MonoTime, wall: WallTime) {
+        self.store_clock.correct(now, wall);
+    }
+
+    pub(crate) fn correct_clock(
+        &self,
+        now: MonoTime,
+        id: RequestNumber,
+        response: &BrokerHeartbeatResponse,
+    ) {
         if let Some(error) = ClockError::find_in(&response.unknown_tags) {
-            self.store_clock.on_response(id, &error);
+            self.store_clock.on_response(now, id, &error);
         }
     }
 
@@ -220,6 +241,17 @@ impl LocalReplicas {
 
     pub(crate) fn set_last_recovery(&mut self, start: Offset) {
         self.table.removals.set_last_recovery(start);
+    }
+
+    pub(crate) fn known_topics(&mut self) -> &mut KnownTopics {
+        &mut self.table.removals.known
+    }
+
+    /// A running broker sees each deletion in its images.
+    pub(crate) fn on_topic_removed(&mut self, topic: TopicId) {
+        if matches!(self.phase, Phase::WaitingForRegistration | Phase::Recovering) {
+            self.known_topics().insert(topic);
+        }
     }
 
     /// Applies a change of the metadata. The new image contains all records before `end`.
@@ -248,6 +280,7 @@ impl LocalReplicas {
 
     /// Removes followers that lag, and handles the notifications of the storage.
     pub(crate) fn tick(&mut self, now: MonoTime) {
+        self.now = now;
         self.isr_shrinks.tick(now, self.table.metadata().broker);
         let activity = match self.running_job {
             Some(RunningJob::Assign(_)) => Activity::Assigning,
@@ -286,9 +319,6 @@ impl LocalReplicas {
                 }
                 Notification::Stalled(partition, stall) => {
                     self.store_monitor.on_stall(now, &self.table, partition, stall);
-                }
-                Notification::HeartbeatNeeded => {
-                    self.table.outputs.push_back(ReplicasOutput::HeartbeatNeeded);
                 }
                 Notification::MeasurementNeeded => self.disks.reporter.request_measurement(),
                 Notification::LogChanged(partition) => self.table.describe_again(partition),
@@ -377,7 +407,25 @@ impl LocalReplicas {
         };
         self.has_just_assigned = matches!(running, RunningJob::Assign(_));
         self.running_job = Some(running);
-        Some(StorageJob(CountedJob { job, calls: self.disks.hang_detector.on_job_started() }))
+        Some(self.complete_job(job))
+    }
+
+    fn complete_job(&mut self, job: Job) -> StorageJob {
+        let now = self.now;
+        if matches!(&job, Job::Assign { removed, .. } if !removed.is_empty()) {
+            self.next_quarantine_list = Some(now);
+        }
+        let lists_quarantine = matches!(job, Job::Measure { .. })
+            && self.next_quarantine_list.is_some_and(|at| at <= now);
+
+        // The file of the previous process counts until the replicas are recovered.
+        let is_urgent = matches!(job, Job::Assign { .. });
+        let may_write = self.phase == Phase::Running;
+        let known_topics =
+            may_write.then(|| self.known_topics().take_file(now, is_urgent)).flatten();
+
+        let calls = self.disks.hang_detector.on_job_started();
+        StorageJob(CountedJob { job, calls, lists_quarantine, known_topics })
     }
 
     pub(crate) fn on_job_done(&mut self, now: MonoTime, result: StorageJobResult) {
@@ -403,6 +451,13 @@ impl LocalReplicas {
                 self.table.outputs.push_back(applied);
             }
             Some(RunningJob::Measure(running)) => {
+                if let Some(quarantined) = result.quarantined {
+                    self.next_quarantine_list =
+                        (!quarantined.is_empty()).then(|| now + QUARANTINE_LIST_INTERVAL);
+                    self.disks.reporter.quarantined_bytes =
+                        self.table.on_quarantine_listed(quarantined);
+                }
+
                 let outputs = self.disks.on_measured(
                     now,
                     *running,

@@ -111,6 +111,7 @@ mod disk_reporter;
 mod found_replicas;
 mod hang_detector;
 mod isr_shrink_log;
+pub(crate) mod known_topics;
 mod local_metadata;
 mod local_replicas;
 mod log_reporter;

@@ -18,7 +18,6 @@ use crate::clean_shutdown::ClosedReplica;
 pub(super) enum Notification {
     IsrProposed(PartitionId),
     Stalled(PartitionId, Stall),
-    HeartbeatNeeded,
     MeasurementNeeded,
     LogChanged(PartitionId),
     DirectoryFailed { directory: DirectoryId, reason: String },

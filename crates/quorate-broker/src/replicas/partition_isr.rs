@@ -622,6 +622,10 @@ impl PartitionIsr {
         self.followers.iter().map(|follower| (follower.id, follower.log_end()))
     }
 
+    pub(super) fn is_out_of_space(&self, id: NodeId) -> bool {
+        self.followers.iter().any(|follower| follower.id == id && follower.is_out_of_space)
+    }
+
     fn may_be_elected(&self, follower: NodeId) -> bool {
         self.isr.contains(&follower)
             || self.proposal.as_ref().is_some_and(|proposal| proposal.isr.contains(&follower))

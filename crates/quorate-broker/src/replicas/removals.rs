@@ -2,7 +2,7 @@
 //!
 //! | The partition | Running broker | At the start |
 //! |---|---|---|
-//! | is not in the metadata | deleted | unknown |
+//! | is not in the metadata | deleted | deleted with [evidence](super::known_topics), or else unknown |
 //! | has other replicas | moved | moved |
 //! | either, and a disaster recovery may be the cause | unknown | unknown |
 //!
@@ -16,6 +16,7 @@ use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_types::Offset;
 
 use super::RemovalReason;
+use super::known_topics::KnownTopics;
 
 /// What the broker knows about the change that removes a replica.
 #[derive(Debug, Default)]
@@ -24,6 +25,7 @@ pub(super) struct RemovalContext {
     last_recovery: Option<Offset>,
     /// Whether the image has followed from the previous image without a recovery.
     is_continued: bool,
+    pub known: KnownTopics,
 }
 
 impl RemovalContext {
@@ -31,11 +33,13 @@ impl RemovalContext {
         self.last_recovery = self.last_recovery.max(Some(start));
     }
 
-    /// A new image replaces the image that ends at `previous_end`.
-    pub(super) fn on_image(&mut self, previous_end: Offset) {
+    /// A new image replaces the image that ends at `previous_end`. Returns whether it continues
+    /// that image.
+    pub(super) fn on_image(&mut self, previous_end: Offset) -> bool {
         // The new image may end before the last recovery, and still be the result of an earlier
         // recovery.
         self.is_continued = self.last_recovery.is_none_or(|start| start <= previous_end);
+        self.is_continued
     }
 
     /// The removal reason for a replica that the previous image assigned to this broker, but
@@ -58,8 +62,13 @@ impl RemovalContext {
         // Nothing shows whether the replica is older than a recovery.
         match image.topics().partition(id) {
             Some(_) if self.last_recovery.is_none() => RemovalReason::Moved,
+            _ if self.is_deleted(image, id) => RemovalReason::Deleted,
             _ => RemovalReason::Unknown,
         }
+    }
+
+    pub(super) fn is_deleted(&self, image: &MetadataImage, id: PartitionId) -> bool {
+        image.topics().by_id(id.topic).is_none() && self.known.contains(id.topic)
     }
 }
 
@@ -73,8 +82,8 @@ pub(crate) fn unknown_replica_warnings(replicas: Vec<(PartitionId, PathBuf)>) ->
     let warnings = partitions.into_iter().map(|((topic, path), indexes)| {
         format!(
             "the partitions {indexes:?} of the topic with the id {topic} in {} are set aside, because the metadata \
-             does not assign them to this broker: the topic was deleted while the broker was down, or the metadata \
-             was recovered from an older source; delete their files if you do not need the records",
+             does not assign them to this broker, and nothing proves that the topic was deleted; the controllers \
+             may have been recovered from an older source; delete their files if you do not need the records",
             path.display()
         )
     });

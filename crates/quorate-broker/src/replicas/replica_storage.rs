@@ -14,10 +14,10 @@ use crate::clean_shutdown::ClosedReplica;
 /// Stores a broker's replicas, and starts and stops their fetchers.
 ///
 /// The methods are called one at a time and may block. An error or a panic in `assign` takes that
-/// replica offline, and one in `measure` is only logged. In any other method, an error or a panic
-/// takes the whole directory offline. To test your implementation, use the simulator
-/// (`quorate_sim::data`), which checks each duty below. The module `conformance`, which needs the
-/// Cargo feature of that name, checks only a few of them.
+/// replica offline, and one in `measure` or `quarantined` takes nothing offline. In any other
+/// method, an error or a panic takes the whole directory offline. To test your implementation, use
+/// the simulator (`quorate_sim::data`), which checks each duty below. The module `conformance`,
+/// which needs the Cargo feature of that name, checks only a few of them.
 #[doc(alias = "LogManager")]
 pub trait ReplicaStorage: Send {
     /// Returns the replicas that exist in a directory. The broker calls this method once for each
@@ -58,6 +58,9 @@ pub trait ReplicaStorage: Send {
     /// Stops a replica, and either deletes or quarantines its records, depending on `reason`. The
     /// broker can call this method for a replica that has failed or was never assigned. Afterwards,
     /// [`recover`](Self::recover) must not return the replica.
+    ///
+    /// A [deletion](RemovalReason::Deleted) also deletes the partition's
+    /// [quarantined](Self::quarantined) records, and may find nothing else.
     ///
     /// Make the removal durable before you create the partition's next log, for example by syncing
     /// the directory. Otherwise a power failure can bring the old log back in place of the new one,
@@ -113,6 +116,21 @@ pub trait ReplicaStorage: Send {
         let _ = (directory, replicas);
         Ok(None)
     }
+
+    /// Lists the partitions of which a directory has quarantined records, with their bytes. A
+    /// partition may appear several times.
+    ///
+    /// `quorate health` names those bytes, and the broker [removes](Self::remove) them when their
+    /// topic is deleted. It calls this method before a measurement: at the start, after removals,
+    /// and every few seconds while the list is not empty. With the default, only an operator
+    /// deletes quarantined records.
+    ///
+    /// # Errors
+    /// If the directory cannot be read. The broker asks again later.
+    fn quarantined(&mut self, directory: &ReplicaDirectory) -> io::Result<Vec<(PartitionId, u64)>> {
+        let _ = directory;
+        Ok(Vec::new())
+    }
 }
 
 /// The result of [`ReplicaStorage::measure`].
@@ -128,7 +146,7 @@ pub struct DirectoryUsage {
 /// Why a replica leaves this broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RemovalReason {
-    /// The running broker has seen the deletion of the topic. Delete the records.
+    /// The topic was deleted, possibly while the broker was down. Delete the records.
     Deleted,
     /// The partition was reassigned to other brokers, which have its records. Delete this copy.
     Moved,
@@ -136,8 +154,7 @@ pub enum RemovalReason {
     /// **Quarantine the records,** under a name that no replica has and that overwrites nothing.
     /// Kafka's brokers rename the directory to `…-stray`.
     ///
-    /// The metadata may have been recovered from an older source. The broker cannot distinguish
-    /// that case from a topic that was deleted while the broker was down.
+    /// The controllers may have been recovered or restored from an older source.
     Unknown,
 }
 

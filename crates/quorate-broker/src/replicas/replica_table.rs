@@ -19,11 +19,11 @@ use super::pending_changes::PendingChanges;
 use super::rebuilds::{RebuildStep, Rebuilds};
 use super::removals::RemovalContext;
 use super::replica_directory::ReplicaDirectories;
-use super::storage_jobs::{Job, Removal};
+use super::storage_jobs::{Job, Quarantined, Removal};
 use super::store_link::StoreLink;
 use super::{
-    AssignedReplica, FollowedLeader, PartitionIsr, ReplicaDirectory, ReplicaRole, ReplicasOutput,
-    SharedIsr,
+    AssignedReplica, FollowedLeader, PartitionIsr, RemovalReason, ReplicaDirectory, ReplicaRole,
+    ReplicasOutput, SharedIsr,
 };
 
 #[derive(Debug)]
@@ -152,7 +152,41 @@ impl ReplicaTable {
         for directory in self.directories.iter().filter(|_| self.metadata.config.hosts_store) {
             StoreLink(directory).set_image(self.metadata.broker, &self.metadata.image);
         }
-        self.removals.on_image(std::mem::replace(&mut self.metadata.end, end));
+
+        // A recovery may have lost the topics that this process has known.
+        let is_continued = self.removals.on_image(std::mem::replace(&mut self.metadata.end, end));
+        if !is_continued && self.is_running {
+            self.removals.known.retain(|topic| delta.after().topics().by_id(topic).is_some());
+        }
+    }
+
+    /// Queues the deletion of the quarantined records of deleted topics. Returns the bytes of the
+    /// other records.
+    pub(super) fn on_quarantine_listed(&mut self, quarantined: Vec<Quarantined>) -> u64 {
+        let image = &self.metadata.image;
+        let mut bytes = 0u64;
+        let mut deleted = BTreeSet::new();
+        for (id, directory, size) in quarantined {
+            if !self.removals.is_deleted(image, id) {
+                bytes = bytes.saturating_add(size);
+            } else if deleted.insert((id, directory.id())) {
+                self.pending.remove((id, directory, RemovalReason::Deleted));
+            }
+            if image.topics().by_id(id.topic).is_some() {
+                self.removals.known.insert(id.topic);
+            }
+        }
+
+        // The evidence stays for as long as any directory may have files of the topic.
+        if !self.pending.has_removals() && !self.has_offline_directory() {
+            self.removals.known.retain(|topic| image.topics().by_id(topic).is_some());
+        }
+        bytes
+    }
+
+    fn has_offline_directory(&self) -> bool {
+        self.metadata.config.has_offline_directory
+            || self.directories.iter().any(ReplicaDirectory::has_failed)
     }
 
     /// Pauses the copies into directories that have become full, and resumes the others.
@@ -171,15 +205,14 @@ impl ReplicaTable {
     }
 
     pub(super) fn on_recovered(&mut self, found: Vec<(PartitionId, DirectoryId)>) {
+        self.removals.known.on_recovered();
         let found = BTreeSet::from_iter(self.remove_unassigned(found));
-        let has_offline = self.metadata.config.has_offline_directory
-            || self.directories.iter().any(ReplicaDirectory::has_failed);
         let chosen = choose_directories(
             self.metadata.broker,
             &self.metadata.image,
             &found,
             &self.directories,
-            has_offline,
+            self.has_offline_directory(),
         );
 
         for &(partition, directory) in
@@ -650,6 +683,7 @@ impl ReplicaTable {
 
     fn add_replica(&mut self, id: PartitionId, directory: DirectoryId, is_in_storage: bool) {
         self.directories.on_replica_added(directory);
+        self.removals.known.insert(id.topic);
         let replica = Replica {
             directory,
             directory_in_metadata: None,

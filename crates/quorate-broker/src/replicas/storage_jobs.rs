@@ -23,6 +23,9 @@ pub struct StorageJob(pub(super) CountedJob);
 pub(super) struct CountedJob {
     pub job: Job,
     pub calls: CallCounter,
+    /// Whether a measurement also lists the quarantined records.
+    pub lists_quarantine: bool,
+    pub known_topics: Option<Vec<u8>>,
 }
 
 #[derive(Debug)]
@@ -34,6 +37,9 @@ pub(super) enum Job {
 }
 
 pub(super) type Removal = (PartitionId, ReplicaDirectory, RemovalReason);
+
+/// A partition with quarantined records, their directory, and their bytes.
+pub(super) type Quarantined = (PartitionId, ReplicaDirectory, u64);
 
 /// The measurement of one directory.
 #[derive(Debug)]
@@ -56,6 +62,8 @@ pub struct StorageJobResult {
     /// The replicas that Assign has asked to describe their logs.
     pub(super) described: Vec<AssignedReplica>,
     pub(super) measured: Measured,
+    /// What Measure has listed, if it was asked to and has succeeded.
+    pub(super) quarantined: Option<Vec<Quarantined>>,
 }
 
 impl StorageJob {
@@ -63,6 +71,12 @@ impl StorageJob {
     /// storage. Recovering and closing can take much longer.
     pub fn is_assignment(&self) -> bool {
         matches!(self.0.job, Job::Assign { .. })
+    }
+
+    /// New content for the [file of the known topics](crate::Broker::restore_known_topics). Replace
+    /// that file before you run the job. If that fails, run the job anyway, and try again later.
+    pub fn take_known_topics(&mut self) -> Option<Vec<u8>> {
+        self.0.known_topics.take()
     }
 
     /// Calls the methods of `storage` that this job requires, and blocks until they have returned.
@@ -85,10 +99,11 @@ impl StorageJob {
         storage: &mut dyn ReplicaStorage,
         mut check_disk: impl FnMut(&Path, Option<DiskSpace>) -> io::Result<Option<DiskSpace>>,
     ) -> StorageJobResult {
-        let CountedJob { job, calls } = self.0;
+        let CountedJob { job, calls, lists_quarantine, .. } = self.0;
         let mut found = Vec::new();
         let mut described = Vec::new();
         let mut measured = Ok(None);
+        let mut quarantined = None;
 
         match job {
             Job::Recover { directories, assigned } => {
@@ -120,6 +135,10 @@ impl StorageJob {
                 described.extend(assigned.filter(|replica| replica.description.is_some()));
             }
             Job::Measure { directories } => {
+                if lists_quarantine {
+                    quarantined = list_quarantine(storage, directories.iter().map(|(it, _)| it));
+                }
+
                 // Each directory needs its budget, also if an earlier one has failed.
                 let mut results = Vec::new();
                 for (directory, ids) in &directories {
@@ -135,7 +154,7 @@ impl StorageJob {
             }
         }
 
-        StorageJobResult { found, described, measured }
+        StorageJobResult { found, described, measured, quarantined }
     }
 }
 
@@ -162,6 +181,18 @@ fn assign(storage: &mut dyn ReplicaStorage, replica: &AssignedReplica) {
         let reason = format_args!("the storage could not assign it: {reason}");
         replica.directory.fail_replica(replica.partition, reason);
     }
+}
+
+fn list_quarantine<'a>(
+    storage: &mut dyn ReplicaStorage,
+    directories: impl Iterator<Item = &'a ReplicaDirectory>,
+) -> Option<Vec<Quarantined>> {
+    let mut all = Vec::new();
+    for directory in directories {
+        let listed = catch_failure(|| storage.quarantined(directory)).ok()?;
+        all.extend(listed.into_iter().map(|(id, bytes)| (id, directory.clone(), bytes)));
+    }
+    Some(all)
 }
 
 fn measure(

@@ -135,6 +135,11 @@ pub fn follower_ends(isr: &SharedIsr) -> Vec<(NodeId, Option<Offset>)> {
     isr.update(|isr| isr.follower_ends().collect())
 }
 
+/// Whether the metadata says that a follower's directory stores no entries.
+pub fn is_out_of_space(isr: &SharedIsr, follower: NodeId) -> bool {
+    isr.update(|isr| isr.is_out_of_space(follower))
+}
+
 /// Whether the leader leads with its minimum ISR, whether or not its directory has room.
 pub fn can_commit(isr: &SharedIsr) -> bool {
     isr.update(|isr| isr.check_append(true)).is_ok()

@@ -129,11 +129,6 @@ impl StoreLink<'_> {
         self.0.shared_with_store().clock.clone()
     }
 
-    /// Makes the broker send its next heartbeat now.
-    pub fn request_heartbeat(self) {
-        self.0.notify(Notification::HeartbeatNeeded);
-    }
-
     /// Makes the broker request a new description of the log, if an election needs one.
     pub fn report_changed_log(self, id: PartitionId) {
         self.0.notify(Notification::LogChanged(id));

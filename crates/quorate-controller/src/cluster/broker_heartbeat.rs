@@ -170,7 +170,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         let mut response =
             response(next_state.is_fenced(), next_state == BrokerControlState::ShutdownNow);
         let store = proposal.managers().disks.stores.get(id);
-        if let Some(error) = store.and_then(|store| store.clock_error.as_ref()) {
+        if let Some((error, _)) = store.and_then(|store| store.clock_error.as_ref()) {
             error.add_to(&mut response.unknown_tags);
         }
         Ok(response)

@@ -30,6 +30,7 @@ use super::config_change::{
 };
 use super::describe_configs::check_config_permission;
 use super::loggers::alter_log_levels;
+use super::stores::confirm_store_value;
 use super::validate_configs::{
     CONFIG_BYTES_PER_BUDGET_UNIT, ResourceExistence, check_config_changes, check_config_values,
     check_key_count,
@@ -231,6 +232,9 @@ fn alter_each_resource<R: NamedResource>(
                 for (name, value) in &values {
                     proposal.push(config_record(&target, name, value.as_deref()))?;
                 }
+                for (name, _) in resource.entries() {
+                    confirm_store_value(proposal, &target, name)?;
+                }
                 if values.contains_key(MIN_INSYNC_REPLICAS) {
                     let topic = (target.kind == ConfigKind::TOPIC).then_some(&*target.name);
                     controller.replication().spend_budget_for_elrs(proposal, topic);
@@ -272,9 +276,10 @@ fn plan_steps(
         }
         wanted.push(at);
 
-        // AlterConfigs deletes the stored keys, and one more record can clear the ELRs.
+        // AlterConfigs deletes the stored keys. One more record can clear the ELRs, and two can
+        // confirm a store's values.
         let stored = proposal.state().configs().entries(&resource.target()).count();
-        max_records += resource.entries().count() + stored + 1;
+        max_records += resource.entries().count() + stored + 3;
     }
 
     let state = PassState { is_dry_run: validate_only, duplicates };

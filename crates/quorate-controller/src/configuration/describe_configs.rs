@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_config::{ConfigKey, ConfigType, Scope, config_keys};
+use quorate_metadata::__private::store_settings::reaches_only_stores;
 use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_metadata::{
@@ -20,6 +21,7 @@ use super::describe_node_configs::{self, NodeSetting};
 use super::effective_config::{ConfigSource, TopicConfigResolver};
 use super::group_configs::{STREAMS_ASSIGNOR_NAME, default_setting};
 use super::loggers::{Loggers, describe_log_levels};
+use super::stores::StoreDefault;
 use super::topic_config_keys::TopicConfigKeys;
 use crate::ApiError;
 use crate::acls::required_operations::authorization_error;
@@ -248,6 +250,9 @@ fn describe_topic_configs(
     };
     let wanted = context.topic_config_keys.iter().filter(|key| is_wanted(key.name));
     let mut configs = describe_keys(wanted, &own, default_entries, describe);
+    if reaches_only_stores(context.image, &ConfigResource::topic(name)) {
+        configs.retain_mut(|config| own.contains_key(&*config.name) || keep_store_default(config));
+    }
 
     // Nothing else tells Kafka's clients that the partitions are shards.
     let single_owner = topic.is_single_owner().then(|| DescribeConfigsResourceResult {
@@ -261,6 +266,20 @@ fn describe_topic_configs(
 
     configs.extend(single_owner);
     Ok(configs)
+}
+
+/// Returns whether a store's topic has this default, after correcting its value.
+fn keep_store_default(config: &mut DescribeConfigsResourceResult) -> bool {
+    match StoreDefault::of(&config.name, config.value.as_deref()) {
+        StoreDefault::Inherited => true,
+        StoreDefault::Own(value) => {
+            config.value = Some(value.to_owned());
+            config.config_source = ConfigSource::Default.to_wire();
+            config.synonyms.clear();
+            true
+        }
+        StoreDefault::Hidden => false,
+    }
 }
 
 fn describe_group_configs(

@@ -10,6 +10,7 @@ mod effective_config;
 mod group_configs;
 mod loggers;
 mod static_only_keys;
+pub(crate) mod stores;
 mod tiered_storage;
 mod topic_config_keys;
 mod unloadable_values;

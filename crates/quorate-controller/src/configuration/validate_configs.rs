@@ -6,6 +6,7 @@ use quorate_config::{
     CORDONED_LOG_DIRS, MAX_COMPACTION_LAG_MS, MIN_COMPACTION_LAG_MS, MIN_INSYNC_REPLICAS,
     REMOTE_STORAGE_ENABLE, Scope, config_key, java,
 };
+use quorate_metadata::__private::store_settings::reaches_only_stores;
 use quorate_metadata::{
     ConfigKind, ConfigResource, MetadataImage, MetadataVersion, check_topic_name,
 };
@@ -16,6 +17,7 @@ use super::config_change::{
     ConfigChange, ConfigChanges, NewConfigValues, apply_config_changes, is_known_key,
 };
 use super::static_only_keys::reject_static_only_keys;
+use super::stores::check_store_values;
 use super::unloadable_values::reject_unloadable_values;
 use super::{TopicConfigKeys, client_metrics, config_values, group_configs, tiered_storage};
 use crate::error::policy_error;
@@ -113,6 +115,9 @@ pub(crate) fn check_config_values(
         check_resource_exists(controller, image, voters, resource)?;
     }
     reject_static_only_keys(image, resource, values)?;
+    if reaches_only_stores(image, resource) {
+        check_store_values(resource, changed_values(image, resource, values))?;
+    }
 
     // The policy comes last, so it sees only changes that Kafka accepts.
     match &controller.config().plugins.alter_config_policy {

@@ -50,6 +50,7 @@ pub(crate) struct ReportedDisk {
     measured_at: MonoTime,
     /// Whether the broker also measures its replicas.
     pub has_sizes: bool,
+    pub quarantined_bytes: u64,
     /// The broker may have more copies than fit into its report.
     pub copies: BTreeMap<PartitionId, ReportedCopy>,
 }
@@ -239,6 +240,7 @@ fn read_disk(
         metadata_end: Offset(report.metadata_end),
         measured_at: received_at - age,
         has_sizes: report.total_bytes > 0,
+        quarantined_bytes: report.quarantined_bytes.try_into().unwrap_or_default(),
         copies,
     })
 }

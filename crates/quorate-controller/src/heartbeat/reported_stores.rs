@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_metadata::__private::store_settings::are_stores;
 use quorate_metadata::__private::watermarks::has_watermarks;
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_protocol::extensions::{ClockError, StoreReport};
@@ -47,7 +48,8 @@ pub(crate) struct ReportedStore {
     /// The node's time at the start of this controller's monotonic clock. Unlike a distance from
     /// the controller's wall clock, this value stays right if that clock jumps.
     clock_origin: Option<i64>,
-    pub clock_error: Option<ClockError>,
+    /// What the node learns of its clock, and the distance of that clock from most others.
+    pub clock_error: Option<(ClockError, i64)>,
 }
 
 fn origin(wall: WallTime, now: MonoTime) -> i64 {
@@ -70,10 +72,8 @@ impl ReportedStores {
     ) -> &mut ReportedStore {
         let clock_origin =
             (report.clock_ms != 0).then(|| origin(WallTime(report.clock_ms), received_at));
-        let clock_error = clock_origin.and_then(|reported| {
-            let agreed = self.agreed_origin(image, node, reported, origin(own_time, now))?;
-            Some(ClockError { ahead_ms: reported.saturating_sub(agreed), ..Default::default() })
-        });
+        let clock_error = clock_origin
+            .map(|reported| self.clock_error(image, node, reported, origin(own_time, now)));
 
         let damaged = report.damaged.iter().take(StoreReport::MAX_ITEMS).filter_map(|entry| {
             let id = PartitionId::new(TopicId(entry.topic_id), entry.index);
@@ -95,29 +95,42 @@ impl ReportedStores {
         store
     }
 
-    /// The median of the nodes' clocks. A controller often shares its clock with a node, so it only
-    /// breaks a tie. The result is `None` while a running node has not reported.
-    fn agreed_origin(
+    /// Compares a clock with the median of the nodes' clocks. A controller often shares its clock
+    /// with a node, so it counts only in a tie, and beside a single node. It can say which of two
+    /// nodes is probably wrong, but that is not enough to expire an entry.
+    fn clock_error(
         &self,
         image: &MetadataImage,
         node: NodeId,
         reported: i64,
         of_controller: i64,
-    ) -> Option<i64> {
+    ) -> (ClockError, i64) {
         let mut origins = vec![reported];
+        let (mut has_others, mut is_preliminary) = (false, false);
         for other in image.data_brokers().filter(|other| other.id != node) {
             let known = self.get(other.id).and_then(|store| store.clock_origin);
-            if known.is_none() && !other.fenced && has_watermarks(image, other.id) {
-                return None;
-            }
+            has_others |= are_stores(image, [other.id]);
+            is_preliminary |= known.is_none() && !other.fenced && has_watermarks(image, other.id);
             origins.extend(known);
         }
 
-        if origins.len().is_multiple_of(2) {
+        let node_count = origins.len();
+        if node_count == 1 || node_count.is_multiple_of(2) {
             origins.push(of_controller);
         }
-        let middle = origins.len() / 2;
-        Some(*origins.select_nth_unstable(middle).1)
+        let (earlier, later) = (origins[0].min(origins[1]), origins[0].max(origins[1]));
+        origins.sort_unstable();
+        let median = origins[origins.len() / 2];
+
+        // Of two clocks the later one counts, because a late stamp expires nothing early.
+        let (agreed, uncertainty_ms) = match node_count {
+            1 if has_others => (later, i64::MAX),
+            1 | 2 => (later, later.saturating_sub(earlier)),
+            _ => (median, 0),
+        };
+        let ahead_ms = reported.saturating_sub(agreed);
+        let error = ClockError { ahead_ms, uncertainty_ms, is_preliminary, ..Default::default() };
+        (error, reported.saturating_sub(median))
     }
 
     /// The running nodes that are sick, by their own reports or by those of their leaders.
@@ -125,7 +138,8 @@ impl ReportedStores {
         let is_running = |node| image.broker(node).is_some_and(|broker| broker.is_active());
         let mut sick = Vec::new();
         for (&node, store) in self.0.iter().filter(|(node, _)| is_running(**node)) {
-            let ahead_ms = store.clock_error.as_ref().map_or(0, |error| error.ahead_ms);
+            let error = store.clock_error.as_ref().filter(|(error, _)| !error.is_preliminary);
+            let ahead_ms = error.map_or(0, |(_, ahead_ms)| *ahead_ms);
             if ahead_ms.unsigned_abs() > ClockError::TOLERANCE_MS {
                 sick.push((node, Sickness::WrongClock { ahead_ms }));
             }

@@ -8,6 +8,7 @@ use quorate_types::ErrorCode;
 
 use super::ReplicationControlManager;
 use super::change_builder::{node_ids_to_wire, unchanged_record};
+use crate::configuration::stores::confirm_store_value;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::ItemError;
 use crate::partitions::push_partition_change;
@@ -35,12 +36,14 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         }
 
         // A retried request must not clear the ELRs: they may hold the only safe leaders.
-        if proposal.image().configs().topic_config(topic, key) == value {
-            return Ok(());
+        let resource = ConfigResource::topic(topic);
+        let is_new = proposal.image().configs().get(&resource, key) != value;
+        if is_new {
+            proposal.push_metadata(config_record(&resource, key, value))?;
         }
 
-        proposal.push_metadata(config_record(&ConfigResource::topic(topic), key, value))?;
-        if key == MIN_INSYNC_REPLICAS {
+        confirm_store_value(proposal, &resource, key)?;
+        if is_new && key == MIN_INSYNC_REPLICAS {
             self.spend_budget_for_elrs(proposal, Some(topic));
             self.clear_elr(proposal, Some(topic))?;
         }

@@ -16,6 +16,7 @@ use super::change_builder::node_ids_from_wire;
 use super::replica_assignment::{
     InitialReplicaStates, PlacementCache, check_directory_names, check_partition_count,
 };
+use crate::configuration::stores::{check_store_values, confirm_store_value};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError};
 use crate::partitions::active_brokers::ActiveBrokers;
@@ -25,6 +26,7 @@ use crate::records::{
     version_0_record,
 };
 use crate::shards::{check_single_owner_topic, take_single_owner_config};
+use quorate_metadata::__private::store_settings::are_stores;
 
 /// Removing this many partitions takes about as long as a record.
 const REMOVED_PARTITIONS_PER_BUDGET_UNIT: usize = 8;
@@ -137,6 +139,12 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             listed
         };
         check_directory_names(&topic.name, partitions.len())?;
+
+        let first_replicas = partitions.iter().take(1).flat_map(|first| &first.replicas);
+        if are_stores(proposal.image(), first_replicas.copied().map(NodeId)) {
+            let values = configs.iter().map(|(name, value)| (&name[..], &value[..]));
+            check_store_values(&ConfigResource::topic(topic.name.as_str()), values)?;
+        }
         Ok(TopicPlan { name: topic.name.clone(), configs, partitions, is_single_owner })
     }
 
@@ -176,6 +184,9 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         for (index, partition) in (0..).zip(&plan.partitions) {
             let record = partition_record(partition, id, index, LeaderEpoch(0), version);
             proposal.push_metadata(record)?;
+        }
+        for key in plan.configs.keys() {
+            confirm_store_value(proposal, &resource, key)?;
         }
         Ok(id)
     }

@@ -46,6 +46,7 @@ mod silent_workers;
 mod stock_logs;
 mod storage_faults;
 mod store;
+mod store_settings;
 mod stored_values;
 mod tokens;
 mod topics;

@@ -9,7 +9,7 @@ use crate::cluster::TestController;
 const DAY_MS: i64 = 86_400_000;
 
 /// The nodes 1 to 3 of a store, and the topic `t` with a minimum ISR of 2.
-fn store() -> TestController {
+pub fn store() -> TestController {
     let mut cluster = TestController::new();
     for id in 1..=3 {
         let mut request = cluster.registration_request(id);
@@ -22,11 +22,10 @@ fn store() -> TestController {
     cluster
 }
 
-/// Returns the error of the node's clock.
-fn report(cluster: &mut TestController, id: i32, report: &impl Extension) -> Option<i64> {
+fn report(cluster: &mut TestController, id: i32, report: &impl Extension) -> Option<ClockError> {
     let mut request = cluster.heartbeat_request(id);
     report.add_to(&mut request.unknown_tags);
-    Some(ClockError::find_in(&cluster.send_heartbeat(request).unknown_tags)?.ahead_ms)
+    ClockError::find_in(&cluster.send_heartbeat(request).unknown_tags)
 }
 
 fn offer(cluster: &mut TestController, id: i32, leader_epoch: i32) -> String {
@@ -74,11 +73,31 @@ fn a_leader_below_its_minimum_swaps_places_with_a_member_of_the_elr_that_has_not
 #[test]
 fn a_clock_is_judged_by_most_nodes_once_all_have_reported_and_not_by_the_controller() {
     let mut cluster = store();
+    let mut error_of = |id, clock_ms| {
+        let error =
+            report(&mut cluster, id, &StoreReport { clock_ms, ..Default::default() }).unwrap();
+        (!error.is_preliminary).then_some(error.ahead_ms).ok_or(error.uncertainty_ms)
+    };
+    assert_eq!(error_of(1, DAY_MS), Err(i64::MAX));
+    assert!(error_of(2, 5 * DAY_MS).unwrap_err() > DAY_MS / 2);
+    assert_eq!(error_of(3, DAY_MS), Ok(0));
+    assert_eq!(error_of(2, 5 * DAY_MS), Ok(4 * DAY_MS));
+    assert_eq!(error_of(2, DAY_MS - 120_000), Ok(-120_000));
+    assert_eq!(error_of(1, DAY_MS), Ok(0));
+}
+
+#[test]
+fn a_controller_that_shares_a_slow_clock_with_one_of_two_nodes_confirms_no_time() {
+    let mut cluster = store();
+    cluster.fence_broker(3);
     let mut error_of =
         |id, clock_ms| report(&mut cluster, id, &StoreReport { clock_ms, ..Default::default() });
-    assert_eq!([error_of(1, DAY_MS), error_of(2, 5 * DAY_MS)], [None, None]);
-    assert_eq!(error_of(3, DAY_MS), Some(0));
-    assert_eq!(error_of(2, 5 * DAY_MS), Some(4 * DAY_MS));
-    assert_eq!(error_of(2, DAY_MS - 120_000), Some(-120_000));
-    assert_eq!(error_of(1, DAY_MS), Some(0));
+
+    // Beside a single node, a clock that is behind is compared with the controller's.
+    let of_controller = -DAY_MS - error_of(1, -DAY_MS).unwrap().ahead_ms + 1;
+    error_of(1, of_controller);
+    let of_later = error_of(2, of_controller + DAY_MS).unwrap();
+    let of_earlier = error_of(1, of_controller).unwrap();
+    assert_eq!((of_later.ahead_ms, of_later.uncertainty_ms), (0, DAY_MS));
+    assert_eq!((of_earlier.ahead_ms, of_earlier.uncertainty_ms), (-DAY_MS, DAY_MS));
 }

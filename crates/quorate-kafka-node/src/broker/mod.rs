@@ -142,6 +142,7 @@ impl BrokerNode {
         // notice a crash.
         observer.quorum.set_client_node(node);
         observer.set_program_levels(lifecycle.program_levels);
+        observer.removed_topics = Some(Vec::new());
 
         let mut broker = new_broker(lifecycle, config.cache);
         broker.handle(now.mono, BrokerInput::Start);
@@ -166,6 +167,11 @@ impl BrokerNode {
     /// before the first round.
     pub fn set_access_guard(&mut self, guard: AccessGuard) {
         self.access_guard = guard.refusal().is_some().then_some(guard);
+    }
+
+    /// See [`Broker::restore_known_topics`]. Call it before the first round.
+    pub fn restore_known_topics(&mut self, file: &[u8]) {
+        self.broker.restore_known_topics(file);
     }
 
     /// The quorum, for inspection.
@@ -239,6 +245,10 @@ impl BrokerNode {
     /// Loads committed batches and publishes new images. Returns whether there was anything new.
     fn run_observer(&mut self, now: Now) -> bool {
         self.observer.process_quorum(now);
+        for topic in self.observer.removed_topics.iter_mut().flat_map(|topics| topics.drain(..)) {
+            self.broker.on_topic_removed(topic);
+        }
+
         let mut any = false;
         while let Some(event) = self.observer.poll_event() {
             any = true;
@@ -253,6 +263,7 @@ impl BrokerNode {
                 if let Some(point) = self.observer.quorum().recoveries().last() {
                     self.broker.set_last_recovery(point.start.offset);
                 }
+                self.broker.set_log_history(self.observer.quorum().history(), new.end);
                 self.broker.publish_image(now.mono, new.image.clone(), new.end);
             }
             self.events.push_back(event);
@@ -394,6 +405,7 @@ impl Node for BrokerNode {
 
     fn drive(&mut self, now: Now) {
         self.observer.tick(now);
+        self.broker.set_wall_time(now.mono, now.wall);
         self.broker.set_catching_up(self.quorum().is_catching_up(now.mono));
         if self.broker.deadline().is_some_and(|deadline| deadline <= now.mono) {
             self.broker.handle(now.mono, BrokerInput::Tick);

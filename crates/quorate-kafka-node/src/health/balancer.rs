@@ -197,6 +197,14 @@ pub fn balancer_notes(
     }
     notes.extend(status.repair.describe_progress(shows_names));
     notes.extend(silent_brokers_note(image, status));
+    let quarantines = status.disks.iter().filter(|(_, disk)| disk.quarantined_bytes > 0);
+    notes.extend(quarantines.take(MAX_EXAMPLES).map(|(id, disk)| {
+        format!(
+            "Broker {id} keeps {} bytes of quarantined replicas, which may be the last copy of their \
+             records. Delete those files, which a store names *.stray, when you do not need them.",
+            disk.quarantined_bytes
+        )
+    }));
     if shows_names {
         notes.extend(status.obstacles.iter().map(|obstacle| format!("Balancer: {obstacle}")));
     } else if !status.obstacles.is_empty() {

@@ -11,10 +11,11 @@
 use std::sync::Arc;
 
 use quorate_metadata::__private::Durability;
-use quorate_metadata::MetadataImage;
+use quorate_metadata::{ConfigResource, MetadataImage};
 
 use super::MAX_EXAMPLES;
 use super::partitions::MIN_INSYNC_REPLICAS;
+use super::store_settings::IgnoredSettings;
 
 /// A search of the topics of an image, in steps.
 #[derive(Debug)]
@@ -24,6 +25,7 @@ pub(crate) struct DurabilityScan {
     has_three_brokers: bool,
     single_copies: Vec<Arc<str>>,
     low_min_isr: Vec<Arc<str>>,
+    ignored_settings: IgnoredSettings,
     /// The topic at which the next step begins; `None` at the end.
     next: Option<Arc<str>>,
 }
@@ -33,6 +35,7 @@ impl DurabilityScan {
         let cluster_min_isr = Durability::new(&image).min_isr(None).unwrap_or(default_min_isr);
         let has_three_brokers = image.data_brokers().nth(2).is_some();
         DurabilityScan {
+            ignored_settings: IgnoredSettings::new(&image),
             image,
             cluster_min_isr,
             has_three_brokers,
@@ -57,6 +60,7 @@ impl DurabilityScan {
             let Some(first) = topic.partition(0).filter(|_| !topic.is_single_owner()) else {
                 continue;
             };
+            self.ignored_settings.check(&self.image, ConfigResource::topic(topic.name().clone()));
             let own = Durability::new(&self.image).own_min_isr(topic.name());
             let found = if self.has_three_brokers && first.target_replicas().len() == 1 {
                 &mut self.single_copies
@@ -76,7 +80,7 @@ impl DurabilityScan {
 
     /// The notes for the operator, with the names that `is_visible` allows.
     pub(crate) fn notes(&self, is_visible: impl Fn(&str) -> bool) -> Vec<String> {
-        let mut notes = Vec::new();
+        let mut notes = self.ignored_settings.notes(&is_visible);
         if let Some(names) = format_names(&self.single_copies, &is_visible) {
             notes.push(format!(
                 "Some topics{names} have only one replica, so one lost disk loses their records. \

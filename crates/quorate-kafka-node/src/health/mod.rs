@@ -21,6 +21,7 @@ mod partitions;
 mod problem;
 mod shards;
 mod slow_controllers;
+mod store_settings;
 #[cfg(test)]
 mod tests;
 mod versions;

@@ -514,6 +514,11 @@ impl Quorum {
         describe_quorum_response_to_wire(now, &self.local.raft.describe_quorum(now.mono), version)
     }
 
+    /// The latest epochs of this log.
+    pub fn history(&self) -> &EpochHistory {
+        &self.local.epoch_history
+    }
+
     /// The recoveries of this log, the oldest first.
     pub fn recoveries(&self) -> &[RecoveryPoint] {
         self.local.epoch_history.recoveries()

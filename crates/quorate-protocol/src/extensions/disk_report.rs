@@ -42,6 +42,9 @@ pub struct DiskReport {
     /// Whether only a measurement hangs, for which no role waits, or only some topics of a store.
     #[field(tag = 4)]
     pub is_hang_harmless: bool,
+    /// The bytes of the replicas that the broker has quarantined, because nothing explains them.
+    #[field(tag = 5)]
+    pub quarantined_bytes: i64,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

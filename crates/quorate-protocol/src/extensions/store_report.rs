@@ -48,12 +48,17 @@ impl Extension for StoreReport {
     const MAX_BYTES: usize = 16 * 1024;
 }
 
-/// The response to a [`StoreReport`], once the controller knows the clocks of all running nodes.
+/// The response to a [`StoreReport`] with a clock.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct ClockError {
-    /// How far the reported clock is ahead of the median of all nodes' clocks.
+    /// How far the reported clock is ahead of the median of all nodes' clocks, or of the later of
+    /// two.
     pub ahead_ms: i64,
+    /// How far that time can itself be ahead if one clock is wrong. It is 0 with three nodes.
+    pub uncertainty_ms: i64,
+    /// Whether a running node has not reported its clock yet.
+    pub is_preliminary: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

@@ -57,6 +57,7 @@ pub(super) struct DataBroker<R: Replication> {
     moved: BTreeSet<PartitionId>,
     /// How far any process has trimmed, checkpointed or replaced each log.
     released_ends: BTreeMap<PartitionId, Offset>,
+    known_topics: Vec<u8>,
 }
 
 /// What happens when a broker measures its disk.
@@ -139,6 +140,7 @@ impl<R: Replication> DataBroker<R> {
             copied_ends: BTreeMap::new(),
             moved: BTreeSet::new(),
             released_ends: BTreeMap::new(),
+            known_topics: Vec::new(),
         }
     }
 
@@ -310,6 +312,7 @@ impl<R: Replication> DataSimulation<R> {
         broker.make_room();
         let is_woken = Arc::new(WakeFlag::default());
         node.set_waker(Waker::from(is_woken.clone()));
+        node.restore_known_topics(&broker.known_topics);
         let config = node.broker().lifecycle().config();
         let is_marked_clean = config.previous_broker_epoch.is_some();
         self.invariants.on_start(config.incarnation, broker.stopped_cleanly, is_marked_clean);
@@ -381,11 +384,12 @@ impl<R: Replication> DataSimulation<R> {
         let Some(process) = self.process(id).filter(|process| process.pid == pid) else {
             return Ok(());
         };
-        let Some(job) = process.job.take() else {
+        let Some(mut job) = process.job.take() else {
             return Ok(());
         };
 
         let text = job.to_string();
+        let known_topics = job.take_known_topics();
         process.has_recovered |= job.is_assignment();
         let result = job.run_with_disk(&mut process.storage, |path, space| match measuring {
             Measuring::Works | Measuring::StallsOnce => Ok(space.or(files.space(path)?)),
@@ -396,6 +400,9 @@ impl<R: Replication> DataSimulation<R> {
             }
         });
         process.log_ends = log_ends;
+        if let Some((broker, file)) = self.brokers.get_mut(&id).zip(known_topics) {
+            broker.known_topics = file;
+        }
         self.nodes.note(Some(id), || format!("storage: {text}"));
         self.check_directories()?;
         self.check_log_starts(id)?;

@@ -78,6 +78,9 @@
 //! Each partition must serve writes and `Latest` reads again within 2 s, or within 45 s if the sick
 //! node leads it. If one partition hangs on all nodes instead, no node may be fenced.
 //!
+//! Other runs end with a retention by time instead, one wrong clock and power failures. No entry
+//! may expire early, and all must leave the disks. So must a deleted topic, in every run.
+//!
 //! The promises about tokens and reads end for a write that an election has [lost](LostWrites). A
 //! leader without which an election was forced may also serve stale reads.
 //!

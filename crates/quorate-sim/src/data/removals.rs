@@ -55,6 +55,9 @@ impl<R: Replication> DataSimulation<R> {
         self.maybe_cut_power(brokers[0])?;
 
         self.producers.iter_mut().for_each(|producer| producer.is_paused = true);
+        if let Some(this) = self.as_store() {
+            this.check_topic_has_left(old)?;
+        }
         self.create_topic()?;
         self.check_new_logs_are_empty()?;
         self.start_producers();

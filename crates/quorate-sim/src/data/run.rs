@@ -252,7 +252,13 @@ impl<R: Replication> Workload for DataSimulation<R> {
             self.compare_replicas()?;
             if is_safe {
                 self.if_store(DataSimulation::run_disk_faults)?;
-                self.if_store(DataSimulation::run_sick_node)?;
+                let has_expiry = self.store.retention_bytes.is_none() && run.seed % 3 == 2;
+                let story = if has_expiry {
+                    DataSimulation::run_expiry
+                } else {
+                    DataSimulation::run_sick_node
+                };
+                self.if_store(story)?;
             }
         }
         self.if_store(DataSimulation::wait_for_responses)

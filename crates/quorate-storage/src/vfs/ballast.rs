@@ -1,7 +1,7 @@
 //! A file that takes space, so that a broker can free that space when its disk is full.
 //!
-//! A broker must write its metadata before it learns of a deletion. If other files have taken the
-//! last byte of the disk, it could otherwise never start again.
+//! A trim and a clean stop write a few bytes, even if other files have taken the last byte of the
+//! disk.
 //!
 //! - **A running broker frees only half of the ballast.** Whatever has filled the disk may take
 //!   that half too, so the other half is kept for a start.
@@ -66,15 +66,17 @@ pub fn keep_ballast(
     Ok(Some(space))
 }
 
-/// Removes the ballast if hardly anything else is free on the disk. Call this function at a
-/// broker's start, before it writes anything.
+/// Removes the ballast if hardly anything else is free on the disk, or if a sparse copy of the
+/// directory has left it without space. Call this function at a broker's start, before it writes
+/// anything.
 ///
 /// # Errors
 /// If the disk cannot be measured, or the file cannot be removed.
 pub fn release_ballast(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
     let path = dir.join(FILE_NAME);
     let is_needed = |disk: DiskSpace| disk.available_bytes < disk.min_available_bytes() / 8;
-    if vfs.exists(&path) && vfs.space_within(dir, None)?.is_some_and(is_needed) {
+    let is_sparse = vfs.allocated_size(&path)? < vfs.file_size(&path)?;
+    if vfs.exists(&path) && (is_sparse || vfs.space_within(dir, None)?.is_some_and(is_needed)) {
         vfs.remove(&path)?;
     }
     Ok(())
@@ -133,6 +135,19 @@ mod tests {
         release_ballast(&vfs, DIR.as_ref()).unwrap();
         assert_eq!(vfs.space(DIR.as_ref()).unwrap().unwrap().available_bytes, 1000);
         assert_eq!(keep(&vfs, own_share), (0, 0));
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_start_allocates_a_sparse_ballast_again() {
+        let (vfs, directory) = (crate::vfs::OsVfs, tempfile::tempdir().unwrap());
+        let path = directory.path().join(FILE_NAME);
+        vfs.open(&path, OpenMode::Write).unwrap().truncate(1 << 20).unwrap();
+        assert_eq!(vfs.allocated_size(&path).unwrap(), 0);
+
+        release_ballast(&vfs, directory.path()).unwrap();
+        keep_ballast(&vfs, directory.path(), Some(DiskSpace::of_share(100 << 20, 0))).unwrap();
+        assert!(vfs.allocated_size(&path).unwrap() >= 1 << 20);
     }
 
     #[test]

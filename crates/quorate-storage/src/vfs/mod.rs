@@ -13,6 +13,8 @@ pub mod conformance;
 mod mem;
 mod os;
 #[cfg(feature = "write")]
+mod overflow;
+#[cfg(feature = "write")]
 mod simulated_disk;
 
 use std::path::Path;
@@ -27,6 +29,8 @@ pub use ballast::{keep_ballast, release_ballast};
 #[cfg(feature = "write")]
 pub use mem::{Crash, MemVfs};
 pub use os::OsVfs;
+#[cfg(feature = "write")]
+pub use overflow::OverflowVfs;
 
 /// How to open a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,6 +128,11 @@ pub trait Vfs: fmt::Debug + Send + Sync + 'static {
     /// The length of a file in bytes, or 0 if the file does not exist.
     fn file_size(&self, path: &Path) -> io::Result<u64> {
         zero_if_missing(self.open(path, OpenMode::Read).and_then(|file| file.len()))
+    }
+
+    /// The bytes that a file takes on the disk, which are fewer than its length if it is sparse.
+    fn allocated_size(&self, path: &Path) -> io::Result<u64> {
+        self.file_size(path)
     }
 
     /// The content of a file. The error is `InvalidData` if it is longer than `limit` bytes.

@@ -88,6 +88,12 @@ impl Vfs for OsVfs {
         super::zero_if_missing(std::fs::metadata(path).map(|file| file.len()))
     }
 
+    #[cfg(unix)]
+    fn allocated_size(&self, path: &Path) -> io::Result<u64> {
+        use std::os::unix::fs::MetadataExt;
+        super::zero_if_missing(fs::metadata(path).map(|file| file.blocks() * 512))
+    }
+
     #[cfg(all(target_os = "linux", feature = "write"))]
     #[allow(clippy::useless_conversion, reason = "the types depend on the platform")]
     fn space(&self, dir: &Path) -> io::Result<Option<quorate_types::DiskSpace>> {

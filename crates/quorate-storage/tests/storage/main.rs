@@ -7,4 +7,5 @@ mod faults;
 mod kafka_directories;
 mod log;
 mod os_file_system;
+mod overflow;
 mod recovery;

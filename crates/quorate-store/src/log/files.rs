@@ -9,7 +9,7 @@
 //! | `damaged` | nothing; a release without watermarks has found damage, which is no torn write |
 //! | `salvage` | nothing; an operator creates it to keep the readable prefix of a damaged log |
 //! | `7-1.cut.stray` | bytes that were cut from segment 7, and are [kept](super::kept) for a while |
-//! | `….1.stray` | a quarantined file, which only an operator removes |
+//! | `….1.stray` | a quarantined file, which stays until its topic is deleted or its entries expire |
 //!
 //! The range reveals a missing segment. One rename changes it atomically, and needs no free space.
 //! A log that has only segment 0 needs no range, and an empty log needs no file.
@@ -87,6 +87,12 @@ impl LogFile {
     }
 }
 
+/// The partition of a quarantined file.
+pub(crate) fn parse_stray(name: &str) -> Option<PartitionId> {
+    let (original, number) = name.strip_suffix(".stray")?.rsplit_once('.')?;
+    number.parse::<u64>().ok().and(LogFile::parse(original)).map(|(partition, _)| partition)
+}
+
 /// Whether a store writes files with this name.
 pub fn is_log_file(name: &str) -> bool {
     let name = name.trim_suffix(".tmp");
@@ -102,9 +108,16 @@ pub(crate) struct LogFiles {
     pub directory: PathBuf,
     pub partition: PartitionId,
     pub existing: BTreeSet<LogFile>,
+    /// The names of the partition's quarantined files.
+    pub strays: BTreeSet<String>,
 }
 
 impl LogFiles {
+    pub(crate) fn new(vfs: Arc<dyn Vfs>, directory: &Path, partition: PartitionId) -> LogFiles {
+        let (existing, strays) = Default::default();
+        LogFiles { vfs, directory: directory.to_owned(), partition, existing, strays }
+    }
+
     pub(crate) fn path(&self, file: LogFile) -> PathBuf {
         self.directory.join(file.name(self.partition))
     }
@@ -186,6 +199,11 @@ impl LogFiles {
             return Err(self.error(file, error));
         }
         Ok(created)
+    }
+
+    /// Creates a file and syncs it, but not its name.
+    pub(super) fn create_durably(&mut self, file: LogFile, bytes: &[u8]) -> io::Result<()> {
+        self.create(file, bytes)?.sync().map_err(|error| self.failure(file, error))
     }
 
     pub(super) fn remove(&mut self, file: LogFile) -> io::Result<()> {
@@ -332,15 +350,36 @@ impl LogFiles {
     /// Renames a file so that it belongs to no log any more.
     fn quarantine(&mut self, file: LogFile) -> io::Result<()> {
         let name = file.name(self.partition);
-        let paths = (1..).map(|number| self.directory.join(format!("{name}.{number}.stray")));
-        let unused = paths.into_iter().find(|path| !self.vfs.exists(path)).unwrap_or_default();
-        match self.vfs.rename(&self.path(file), &unused) {
+        let mut names = (1..).map(|number| format!("{name}.{number}.stray"));
+        let unused =
+            names.find(|name| !self.vfs.exists(&self.directory.join(name))).unwrap_or_default();
+        match self.vfs.rename(&self.path(file), &self.directory.join(&unused)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.error(file, error)),
             _ => {
                 self.existing.remove(&file);
+                self.strays.insert(unused);
                 Ok(())
             }
         }
+    }
+
+    /// The size of the quarantined files. An operator may have deleted some.
+    pub(crate) fn stray_bytes(&self) -> io::Result<u64> {
+        self.strays.iter().map(|name| self.vfs.file_size(&self.directory.join(name))).sum()
+    }
+
+    /// Durably deletes the quarantined files.
+    pub(crate) fn remove_strays(&mut self) -> io::Result<()> {
+        if self.strays.is_empty() {
+            return Ok(());
+        }
+        for path in self.strays.iter().map(|name| self.directory.join(name)) {
+            if self.vfs.exists(&path) {
+                self.vfs.remove(&path).map_err(|error| classify(&path, error))?;
+            }
+        }
+        self.strays.clear();
+        self.sync_directory()
     }
 
     pub(super) fn quarantine_kept(&mut self) -> io::Result<()> {

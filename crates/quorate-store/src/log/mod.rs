@@ -11,7 +11,7 @@
 //! 6. The [watermark](crate::watermarks) is durably lowered before any entry below it is cut.
 //!
 //! A file is open only during a read, or while it has unsynced bytes. [`recovery`] opens a log,
-//! and [`mending`] repairs it.
+//! [`mending`] repairs it, and [`trimming`] chooses its segments.
 
 mod files;
 mod kept;
@@ -20,6 +20,7 @@ mod records;
 mod recovery;
 mod scan;
 mod sync;
+mod trimming;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -33,21 +34,20 @@ use quorate_storage::vfs::OpenMode;
 use quorate_types::{LeaderEpoch, Offset};
 
 pub use self::files::is_log_file;
-pub(crate) use self::files::{LogFile, LogFiles};
+pub(crate) use self::files::{LogFile, LogFiles, parse_stray};
 pub(crate) use self::mending::Supply;
 use self::records::{ENTRY_OVERHEAD, INDEX_INTERVAL, RecordReader, SegmentHeader, SegmentIndex};
 use self::recovery::Rest;
 use self::scan::{Scan, Segment};
 use self::sync::UnsyncedFile;
 pub(crate) use self::sync::{FinishedSync, LogSync};
+pub(crate) use self::trimming::SegmentLimits;
 use crate::history::LogHistory;
-use crate::io_errors::catch_damage;
-use crate::requests::MAX_ENTRY_BYTES;
+use crate::io_errors::{catch_damage, lacks_descriptor};
+use crate::requests::{MAX_ENTRY_BYTES, StoreError};
 use crate::watermarks::{MAX_EPOCHS, WatermarkSlot};
+use crate::writers::time_of_write;
 
-/// A segment has an eighth of the log's size, within these limits. So a lower retention can free
-/// most of any log, and the scan after a crash is short.
-const MIN_SEGMENT_BYTES: u64 = 1 << 20;
 const MAX_SEGMENT_BYTES: u64 = 64 << 20;
 
 /// A shorter last segment is scanned faster than its summary is written.
@@ -77,8 +77,10 @@ pub struct SegmentLog {
     /// The segments in which a read has met damage, each with the scan that has found its hole.
     damaged: RefCell<BTreeMap<u64, Option<Scan>>>,
     sizes: Arc<LogSizes>,
-    /// The topic's limit on the size of a segment.
-    max_segment_bytes: u64,
+    limits: SegmentLimits,
+    cut_count: u64,
+    /// Whether the last read, append or sync has failed because the process lacks a descriptor.
+    lacks_descriptor: Cell<bool>,
 
     unsynced: Option<Arc<UnsyncedFile>>,
     /// The last entries of the tail. They stay until they are synced and committed, because the
@@ -109,8 +111,15 @@ impl SegmentLog {
         self.sizes.clone()
     }
 
-    pub(crate) fn set_max_segment_bytes(&mut self, bytes: u64) {
-        self.max_segment_bytes = bytes;
+    /// Remembers whether an operation has lacked a descriptor, which its error code cannot say.
+    pub(crate) fn note_result<T>(&self, result: io::Result<T>) -> io::Result<T> {
+        self.lacks_descriptor.set(result.as_ref().is_err_and(lacks_descriptor));
+        result
+    }
+
+    /// The error for a caller whose request the files have refused.
+    pub(crate) fn refusal_or(&self, other: StoreError) -> StoreError {
+        if self.lacks_descriptor.get() { StoreError::TooManyOpenFiles } else { other }
     }
 
     pub(crate) fn set_next_history(&mut self, history: LogHistory) {
@@ -218,37 +227,6 @@ impl SegmentLog {
         })
     }
 
-    /// Whether the next append begins a segment, which takes syncs.
-    pub(crate) fn is_segment_full(&self) -> bool {
-        let Some(&(_, header_bytes)) = self.tail.index.first() else {
-            return false;
-        };
-        let by_size = (self.total_bytes() / 8).clamp(MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES);
-
-        // With many writers the header is large, and must not make up most of the log.
-        self.tail.bytes - header_bytes >= by_size.min(self.max_segment_bytes).max(header_bytes)
-    }
-
-    /// The latest start up to `limit` that keeps at least `retention_bytes`, if that removes a
-    /// segment.
-    pub(crate) fn start_for_retention(
-        &self,
-        retention_bytes: u64,
-        limit: Offset,
-    ) -> Option<Offset> {
-        let mut kept = self.total_bytes();
-        let mut start = None;
-        for segment in self.finished.iter().copied().chain([self.tail.segment()]) {
-            let end = self.end_of_segment(segment.number);
-            kept -= segment.bytes;
-            if kept < retention_bytes || end > limit || end == segment.start.offset {
-                break;
-            }
-            start = Some(end);
-        }
-        start
-    }
-
     /// The job that makes the current entries durable, unless they are.
     pub(crate) fn begin_sync(&mut self) -> Option<LogSync> {
         if self.synced_end == self.end() || self.rest.is_some() {
@@ -352,9 +330,7 @@ impl SegmentLog {
         self.files.rename(current, LogFile::Range(first, last))
     }
 
-    /// Rules 1 and 2. Creates the next segment, and makes `first` the first one.
-    fn begin_segment(&mut self, history: LogHistory, first: u64) -> io::Result<()> {
-        self.sync()?;
+    fn create_range(&mut self) -> io::Result<()> {
         let range = LogFile::Range(self.first_number(), self.tail.number);
         if !self.files.existing.contains(&range) {
             // Without a range, a segment after the first one would show that the range was lost.
@@ -364,15 +340,20 @@ impl SegmentLog {
             self.files.create(range, &[])?;
             self.files.sync_directory()?;
         }
+        Ok(())
+    }
+
+    /// Rules 1 and 2. Creates the next segment, and makes `first` the first one.
+    fn begin_segment(&mut self, history: LogHistory, first: u64) -> io::Result<()> {
+        self.sync()?;
+        self.create_range()?;
 
         assert_eq!(self.synced_end, self.end(), "a segment begins after an unsynced one");
         let header = SegmentHeader { start: history.end(), ..self.tail.next_header() };
         let number = self.tail.number + 1;
         let bytes = header.encode(&history, self.files.checksum_seed(number));
-        let name = LogFile::Segment(number);
         let length = bytes.len() as u64;
-        let synced = self.files.create(name, &bytes)?.sync();
-        synced.map_err(|error| self.files.failure(name, error))?;
+        self.files.create_durably(LogFile::Segment(number), &bytes)?;
         self.files.sync_directory()?;
         self.set_range(first, number)?;
 
@@ -384,7 +365,7 @@ impl SegmentLog {
         Ok(())
     }
 
-    fn delete_excluded_segments(&mut self) -> io::Result<()> {
+    pub(crate) fn delete_excluded_segments(&mut self) -> io::Result<()> {
         // The first copy shares the sync of the directory. The second one is for a full disk.
         self.files.mirror_first_header(self.first_number())?;
         self.remove_excluded_segments(false)?;
@@ -517,7 +498,7 @@ impl ReplicaLog for SegmentLog {
         let segment = self.segment_of(from);
         let mut entries = Vec::new();
         let result = self.read_segment(segment, from, max_bytes, &mut entries);
-        match result.map_err(|error| self.note_damage(segment.number, error)) {
+        match self.note_result(result).map_err(|error| self.note_damage(segment.number, error)) {
             Err(error) if entries.is_empty() => Err(error),
             _ => Ok(entries),
         }
@@ -531,8 +512,9 @@ impl ReplicaLog for SegmentLog {
             let text = "an entry is too large, or has several offsets";
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, text));
         }
-        if self.is_segment_full() {
-            self.begin_segment(self.tail.history.clone(), self.first_number())?;
+        if self.is_segment_full(entries.first().and_then(|first| time_of_write(&first.data))) {
+            let begun = self.begin_segment(self.tail.history.clone(), self.first_number());
+            self.note_result(begun)?;
         }
 
         let (bytes, header_bytes) = self.tail.encode(&self.files, entries);

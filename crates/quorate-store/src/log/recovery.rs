@@ -18,7 +18,7 @@ use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_types::Offset;
 
 use super::scan::{BadRecord, Scan};
-use super::{LogFile, LogFiles, Segment, SegmentLog};
+use super::{LogFile, LogFiles, Segment, SegmentLimits, SegmentLog};
 use crate::epochs::Epochs;
 use crate::io_errors::catch_damage;
 use crate::watermarks::WatermarkSlot;
@@ -49,7 +49,9 @@ impl SegmentLog {
             rest: None,
             damaged: Default::default(),
             sizes: Default::default(),
-            max_segment_bytes: u64::MAX,
+            limits: SegmentLimits { bytes: u64::MAX, span: None },
+            cut_count: 0,
+            lacks_descriptor: Default::default(),
             unsynced: None,
             recent: VecDeque::new(),
             appended_bytes: 0,
@@ -66,7 +68,7 @@ impl SegmentLog {
         } else {
             log.restore_range().and_then(|()| log.load(None))
         };
-        files.existing.clone_from(&log.files.existing);
+        files.clone_from(&log.files);
         result.map(|()| log)
     }
 

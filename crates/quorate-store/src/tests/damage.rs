@@ -75,7 +75,7 @@ impl Cluster {
         self.describe_log(node).trust.unwrap()
     }
 
-    fn files_named(&mut self, node: i32, suffix: &str) -> Vec<(PathBuf, Vec<u8>)> {
+    pub(super) fn files_named(&mut self, node: i32, suffix: &str) -> Vec<(PathBuf, Vec<u8>)> {
         let mut files = self.node(node).files.files();
         files.retain(|(path, _)| path.to_str().unwrap().ends_with(suffix));
         files

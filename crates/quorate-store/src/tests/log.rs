@@ -9,17 +9,17 @@ use quorate_storage::vfs::{OpenMode, OsVfs};
 use quorate_types::Rng;
 
 use super::*;
-use crate::log::{LogFile, LogFiles};
+use crate::log::{LogFile, LogFiles, SegmentLimits};
 use crate::watermarks::{WatermarkSlot, Watermarks};
 
 fn open_in(vfs: Arc<dyn Vfs>, directory: &Path, was_clean: bool) -> io::Result<SegmentLog> {
     vfs.create_dir_all(directory)?;
     let names = vfs.list(directory)?;
     let existing = names.iter().filter_map(|entry| Some(LogFile::parse(&entry.name)?.1)).collect();
-    let mut files = LogFiles { vfs, directory: directory.into(), partition: partition(), existing };
+    let mut files = LogFiles { existing, ..LogFiles::new(vfs, directory, partition()) };
     let mut log =
         SegmentLog::open(&mut files, empty_watermark(), was_clean.then_some(Offset::ZERO))?;
-    log.set_max_segment_bytes(300);
+    log.set_segment_limits(SegmentLimits { bytes: 300, span: None });
     match log.cause_of_rest() {
         Some(cause) => Err(io::Error::new(io::ErrorKind::InvalidData, cause)),
         None => Ok(log),
@@ -258,7 +258,7 @@ fn a_summary_replaces_the_scan_until_its_entries_are_cut() {
     assert_eq!(log.read(Offset(170), 1).unwrap(), entries[170..171]);
     let disk = disk.copy();
     log = open(&disk, true).unwrap();
-    log.set_max_segment_bytes(u64::MAX);
+    log.set_segment_limits(SegmentLimits { bytes: u64::MAX, span: None });
     log.truncate(Offset(299)).unwrap();
     entries[299] = entry(Offset(299), 1, 1000);
     log.append(&entries[299..]).unwrap();

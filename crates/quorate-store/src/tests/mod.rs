@@ -3,6 +3,7 @@
 mod damage;
 mod formats;
 mod log;
+mod retention;
 mod sick_nodes;
 mod stories;
 mod writers;
@@ -15,12 +16,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_broker::__private::store::{LogDescription, StoreLink};
+use quorate_broker::RequestNumber;
 use quorate_broker::replicas::{ReplicaDirectory, ReplicaLog, ReplicaStorage, conformance};
 use quorate_engine::ReplicatedState;
 use quorate_metadata::__private::watermarks;
 use quorate_metadata::{
-    ConfigKind, ConfigValues, MetadataImage, MetadataStateMachine, PartitionId,
+    ConfigKind, ConfigResource, ConfigValues, MetadataImage, MetadataStateMachine, PartitionId,
 };
+use quorate_protocol::extensions::ClockError;
 use quorate_protocol::records::{
     ConfigRecord, Feature, MetadataRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord,
     VersionedRecord,
@@ -72,12 +75,17 @@ struct TestNode {
     jobs: VecDeque<StoreJob>,
     /// Whether its jobs wait.
     is_disk_slow: bool,
+    clock_error_ms: i64,
     /// What the metadata says at its next start.
     replicas: Vec<i32>,
     stored_generation: Option<i64>,
 }
 
 impl TestNode {
+    fn wall_time(&self, now: MonoTime) -> WallTime {
+        WallTime(now.0 as i64 / 1000 + self.clock_error_ms)
+    }
+
     fn start(
         id: i32,
         files: MemVfs,
@@ -127,6 +135,7 @@ impl TestNode {
             core,
             jobs,
             is_disk_slow: false,
+            clock_error_ms: 0,
             replicas,
             stored_generation,
         }
@@ -168,8 +177,40 @@ impl Cluster {
             epoch: -1,
             configs: ConfigValues::default(),
         };
+        [A, B, C].into_iter().for_each(|id| cluster.judge_clock(id, 0, 0));
         cluster.elect(isr);
         cluster
+    }
+
+    fn with_configs(isr: &[i32], configs: &[(&str, &str)]) -> Cluster {
+        let mut cluster = Cluster::new(isr);
+        cluster.configure(isr, configs);
+        cluster
+    }
+
+    /// Replaces the topic's configuration, in a new epoch.
+    fn configure(&mut self, isr: &[i32], configs: &[(&str, &str)]) {
+        let records = configs.iter().map(|(name, value)| {
+            MetadataRecord::from(ConfigRecord {
+                resource_type: ConfigKind::TOPIC.0,
+                resource_name: "t".to_owned(),
+                name: name.to_string(),
+                value: Some(value.to_string()),
+                ..Default::default()
+            })
+        });
+        self.configs = image_of(records).configs().values(&ConfigResource::topic("t"));
+        self.elect(isr);
+    }
+
+    /// Gives a node the controller's verdict on its clock.
+    fn judge_clock(&mut self, id: i32, ahead_ms: i64, uncertainty_ms: i64) {
+        let (now, node) = (self.now, &self.nodes[&id]);
+        let clock = StoreLink(&node.directory).clock();
+        clock.correct(now, node.wall_time(now));
+        clock.report(now, RequestNumber(0));
+        let error = ClockError { ahead_ms, uncertainty_ms, ..Default::default() };
+        clock.on_response(now, RequestNumber(0), &error);
     }
 
     fn node(&mut self, id: i32) -> &mut TestNode {
@@ -200,6 +241,7 @@ impl Cluster {
     fn kill(&mut self, id: i32) {
         let TestNode { files, replicas, stored_generation, .. } = self.nodes.remove(&id).unwrap();
         self.nodes.insert(id, TestNode::start(id, files, replicas, stored_generation));
+        self.judge_clock(id, 0, 0);
         self.messages.retain(|(from, to, _)| *from != id && receiver(*to) != id);
     }
 
@@ -317,7 +359,7 @@ impl Cluster {
     /// Returns whether a job has run.
     fn drive(&mut self, id: i32) -> bool {
         let node = self.nodes.get_mut(&id).unwrap();
-        node.core.drive(self.now, WallTime(self.now.0 as i64 / 1000));
+        node.core.drive(self.now, node.wall_time(self.now));
         while let Some(output) = node.core.poll() {
             match output {
                 StoreOutput::Respond { request, result } => {

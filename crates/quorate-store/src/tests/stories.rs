@@ -1,27 +1,9 @@
 //! For each rule of the store, a history in which a simpler rule fails.
 
-use quorate_metadata::ConfigResource;
-
 use super::*;
 use crate::messages::Body;
 
 const NOTHING: [Bytes; 0] = [];
-
-fn with_retention(isr: &[i32], bytes: &str) -> Cluster {
-    let record = ConfigRecord {
-        resource_type: ConfigKind::TOPIC.0,
-        resource_name: "t".to_owned(),
-        name: "retention.bytes".to_owned(),
-        value: Some(bytes.to_owned()),
-        ..Default::default()
-    };
-    let image = image_of([record.into()]);
-
-    let mut cluster = Cluster::new(isr);
-    cluster.configs = image.configs().values(&ConfigResource::topic("t"));
-    cluster.elect(isr);
-    cluster
-}
 
 #[test]
 fn a_commit_waits_for_the_sync_of_each_replica() {
@@ -314,7 +296,7 @@ fn a_truncation_restores_the_earlier_id_of_a_writer() {
 
 #[test]
 fn ids_and_tokens_outlive_trimming_a_restart_and_a_copy_from_the_start_of_the_leader() {
-    let mut cluster = with_retention(&[A, B], "10000");
+    let mut cluster = Cluster::with_configs(&[A, B], &[("retention.bytes", "10000")]);
     let first = cluster.commit(A, id(1, 1), "x");
     for sequence in 1..=100 {
         cluster.commit(A, id(2, sequence), vec![7; 1000]);
@@ -491,7 +473,7 @@ fn a_leader_that_a_forced_election_has_bypassed_does_not_judge_later_tokens() {
 
 #[test]
 fn damaged_messages_cause_no_panic() {
-    let mut cluster = with_retention(&[A, B], "0");
+    let mut cluster = Cluster::with_configs(&[A, B], &[("retention.bytes", "0")]);
     let mut frames = Vec::new();
     cluster.commit(A, id(1, 1), "x");
     cluster.isolate(C);

@@ -1,10 +1,13 @@
 //! Checks a store's settings and directories, and starts its broker and its thread.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate_metadata::__private::store_settings;
+use quorate_metadata::balancing::broker_resource;
 #[cfg(feature = "http")]
 use quorate_runtime::http::HttpServer;
 use quorate_runtime::tls::ClientTls;
@@ -12,7 +15,7 @@ use quorate_runtime::{DirectoryError, PeerStream, SocketOptions, StartError, bin
 use quorate_storage::vfs::{OsVfs, Vfs};
 use quorate_storage::{StorageError, file_names};
 use quorate_store::{StoreStorage, is_log_file};
-use quorate_types::Address;
+use quorate_types::{Address, NodeId};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::connections::Connections;
@@ -24,7 +27,7 @@ use crate::{BrokerSpec, RunningBroker};
 
 /// The [label](BrokerSpec::with_label) under which a node advertises its address for the other
 /// nodes.
-pub const PEERS_LABEL: &str = "quorate.store.peers";
+pub const PEERS_LABEL: &str = store_settings::PEERS_LABEL;
 
 /// What a [`Store`] needs beyond the settings of its broker.
 #[derive(Debug, Clone)]
@@ -128,7 +131,8 @@ impl Store {
     ///
     /// # Errors
     /// As [`BrokerSpec::start`]. Also if `spec` has a storage, if the address for the other nodes
-    /// cannot be used, or if a log directory has files that no store has written. Nothing is
+    /// cannot be used, if a log directory has files that no store has written, or if a new node has
+    /// [defaults](BrokerSpec::topic_defaults) that a store does not obey. Nothing is
     /// registered or changed then.
     pub async fn start(
         spec: BrokerSpec,
@@ -154,8 +158,10 @@ fn start_boxed(
 
         let directories = spec.log_dirs.clone();
         let metadata = spec.metadata_log_dir.clone();
+        let defaults = spec.topic_defaults.clone();
         let (has_tls, bound) = (tls.is_some(), config.clone());
         let (socket, advertised) = run_blocking(move || {
+            check_topic_defaults(&defaults, &metadata)?;
             directories.iter().try_for_each(|path| check_directory(path, &metadata))?;
             bound.bind(has_tls)
         })
@@ -195,6 +201,30 @@ fn peer_tls(spec: &BrokerSpec) -> Result<Option<ClientTls>, StartError> {
         StartError::invalid_config(format!("the node cannot accept the other nodes: {error}"))
     })?;
     Ok(tls.cloned())
+}
+
+/// A node that has run before must still start, because an earlier release accepted all defaults.
+fn check_topic_defaults(
+    defaults: &BTreeMap<String, String>,
+    metadata_log_dir: &Path,
+) -> Result<(), StartError> {
+    let node = broker_resource(NodeId(0));
+    let ignored = defaults.iter().filter(|(name, value)| {
+        // A topic's own key has no effect here, whatever its value.
+        let is_topic_key = store_settings::own_default(name).is_some();
+        is_topic_key || !store_settings::is_obeyed(&node, name, value)
+    });
+    let names = Vec::from_iter(ignored.map(|(name, _)| name.as_str())).join(", ");
+    if names.is_empty() {
+        return Ok(());
+    }
+
+    let reason = store_settings::describe_refusal(&format!("the node's default {names}"));
+    if !metadata_log_dir.join(file_names::METADATA_PARTITION_DIR).exists() {
+        return Err(StartError::invalid_config(reason));
+    }
+    tracing::warn!("{reason}");
+    Ok(())
 }
 
 /// With the files of another storage, the node would pass for one whose replicas are empty.

@@ -14,12 +14,12 @@ use quorate::broker::replicas::{
 
 use super::*;
 
-const NODES: [i32; 3] = [11, 12, 13];
-const DISK_BYTES: u64 = 32 << 20;
+pub(super) const NODES: [i32; 3] = [11, 12, 13];
+pub(super) const DISK_BYTES: u64 = 32 << 20;
 
 impl Processes {
     /// Gives a data node a file system of [`DISK_BYTES`] and a thousand inodes.
-    fn mount(&mut self, id: i32) {
+    pub(super) fn mount(&mut self, id: i32) {
         fs::create_dir(self.path(id)).unwrap();
         let script = format!(
             "mount -t tmpfs -o size={DISK_BYTES},nr_inodes=1000 none \"$0\" && echo && exec cat"
@@ -35,11 +35,11 @@ impl Processes {
     }
 
     /// A file in the file system of a data node.
-    fn mounted_file(&self, id: i32, name: &str) -> PathBuf {
+    pub(super) fn mounted_file(&self, id: i32, name: &str) -> PathBuf {
         format!("/proc/{}/root{}/{name}", self.mounts[&id].0.id(), self.path(id).display()).into()
     }
 
-    fn health(&self) -> String {
+    pub(super) fn health(&self) -> String {
         let mut command = Command::new(program("blob_store"));
         command.args(["health", "--bootstrap-controller", &self.controllers]);
         String::from_utf8(command.output().unwrap().stdout).unwrap()
@@ -100,7 +100,7 @@ async fn read_all(clients: &Clients, topic: &str, stored: &[(u64, Offset, Bytes)
     }
 }
 
-async fn restart_all(
+pub(super) async fn restart_all(
     processes: &mut Processes,
     clients: &Clients,
     signal: &str,

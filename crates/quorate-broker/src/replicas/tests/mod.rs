@@ -33,6 +33,7 @@ struct RecordingStorage {
     /// The replicas that the storage has before the start.
     on_disk: Vec<(PartitionId, DirectoryId)>,
     replicas: BTreeMap<PartitionId, AssignedReplica>,
+    quarantined: BTreeSet<PartitionId>,
     /// The log end of each new leader.
     log_end: Offset,
     /// Calls for this directory fail.
@@ -90,10 +91,15 @@ impl ReplicaStorage for RecordingStorage {
         reason: RemovalReason,
     ) -> io::Result<()> {
         self.removals.push((partition, reason));
+        self.quarantined.retain(|id| *id != partition || reason != RemovalReason::Deleted);
         let name =
             self.replicas.remove(&partition).map_or("?".into(), |replica| replica.topic_name);
         self.calls.push(format!("remove {name}-{}", partition.index));
         self.check(directory)
+    }
+
+    fn quarantined(&mut self, _: &ReplicaDirectory) -> io::Result<Vec<(PartitionId, u64)>> {
+        Ok(self.quarantined.iter().map(|id| (*id, 100)).collect())
     }
 
     fn close(&mut self, directory: &ReplicaDirectory) -> io::Result<()> {

@@ -1,5 +1,7 @@
 //! The reasons that the storage gets for removed replicas.
 
+use quorate_types::{Epoch, EpochHistory, EpochStart, OffsetAndEpoch, RecoveryPoint};
+
 use super::*;
 use crate::replicas::RemovalReason::{Deleted, Moved, Unknown};
 use crate::testing::partition_id;
@@ -66,5 +68,55 @@ fn at_the_start_a_missing_topic_is_unknown_and_so_is_a_move_in_a_recovered_log()
             test.replicas.set_last_recovery(Offset(1));
         }
         assert_eq!(reasons(&mut test), expected);
+    }
+}
+
+fn epoch(epoch: i32, offset: i64, checksum: u32) -> EpochStart {
+    EpochStart { epoch: Epoch(epoch), offset: Offset(offset), checksum }
+}
+
+/// Starts a broker that has a replica and a quarantine of the missing topic 1.
+fn start_without_topic(prepare: impl FnOnce(&mut LocalReplicas)) -> Vec<RemovalReason> {
+    let mut test = TestReplicas::with_directories(&[1]);
+    test.storage.on_disk = vec![(partition_id(1, 0), broker_directory(1))];
+    test.storage.quarantined = [partition_id(1, 1)].into();
+    prepare(&mut test.replicas);
+    reasons(&mut test)
+}
+
+#[test]
+fn a_start_deletes_a_missing_topic_only_if_the_log_continues_what_the_broker_has_known() {
+    let known = [epoch(1, 0, 7), epoch(2, 50, 8)];
+    let mut test = TestReplicas::new();
+    test.replicas.known_topics().set_position(&known.into_iter().collect(), Offset(100));
+    add_both_replicas(&mut test);
+    test.apply_metadata();
+    let file = test.replicas.poll_job().unwrap().take_known_topics().unwrap();
+
+    let recovery = RecoveryPoint { start: OffsetAndEpoch::new(900, 9), ..Default::default() };
+    for (epochs, recoveries, end, is_deleted) in [
+        (&known[..], &[][..], 1000, true),
+        (&[known[1], epoch(3, 100, 9)], &[], 1000, true),
+        (&known, &[], 99, false),
+        (&[known[1], epoch(3, 99, 9)], &[], 1000, false),
+        (&[known[0], epoch(2, 50, 1)], &[], 1000, false),
+        (&known, &[recovery], 1000, false),
+        (&[], &[], 1000, false),
+    ] {
+        let found = start_without_topic(|replicas| {
+            replicas.known_topics().restore(&file);
+            let history = EpochHistory::of_snapshot(epochs, recoveries);
+            replicas.known_topics().set_position(&history, Offset(end));
+        });
+        let expected: &[_] = if is_deleted { &[Deleted; 2] } else { &[Unknown] };
+        assert_eq!(found, expected, "{epochs:?} {recoveries:?} {end}");
+    }
+}
+
+#[test]
+fn a_replayed_removal_is_evidence_for_its_own_topic() {
+    for (topic, expected) in [(1, &[Deleted; 2][..]), (2, &[Unknown])] {
+        let removed = partition_id(topic, 0).topic;
+        assert_eq!(start_without_topic(|replicas| replicas.on_topic_removed(removed)), expected);
     }
 }

@@ -27,6 +27,7 @@ use quorate_types::{ErrorCode, METADATA_TOPIC};
 
 use super::{UniqueAndDuplicates, placement_budget};
 use crate::client_quotas::ControllerMutationQuota;
+use crate::configuration::stores::StoreDefault;
 use crate::configuration::{
     CONFIG_BYTES_PER_BUDGET_UNIT, ConfigSource, check_configs, check_key_count,
 };
@@ -38,6 +39,7 @@ use crate::replication::{
     MAX_NEW_PARTITIONS, PlacementCache, TopicPlan, check_new_topic_name, new_topic_configs,
 };
 use crate::{ApiError, ControllerCommand, ItemError, NewTopic, NewTopicReplicas, QuorumController};
+use quorate_metadata::__private::store_settings::reaches_only_stores;
 
 /// What one pass over the topics of a request keeps.
 struct PassState {
@@ -94,7 +96,10 @@ pub(crate) fn create_topics(
     let defaults = describe_defaults(controller, proposal.state());
     for (result, at) in topics.iter_mut().zip(done.wanted) {
         if result.error_code.is_none() && result.topic_config_error_code.is_none() {
-            result.configs = Some(describe_new_topic(&defaults, &request.topics[at]));
+            let topic = &request.topics[at];
+            let is_store =
+                reaches_only_stores(proposal.state(), &ConfigResource::topic(&*topic.name));
+            result.configs = Some(describe_new_topic(&defaults, topic, is_store));
         }
     }
 
@@ -140,10 +145,11 @@ fn check_request(
         positions.push(position);
     }
 
-    // A topic with a configuration may also have a record that clears its ELRs.
+    // A topic with a configuration may also have a record that clears its ELRs, and two that
+    // confirm a store's values.
     let wanted = positions.iter().map(|position| &request.topics[*position]);
     let other_records =
-        wanted.map(|topic| 1 + topic.configs.len() + usize::from(!topic.configs.is_empty()));
+        wanted.map(|topic| 1 + topic.configs.len() + 3 * usize::from(!topic.configs.is_empty()));
     let max_records = usize::try_from(partitions).unwrap_or(0) + other_records.sum::<usize>();
 
     let duplicate = ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name.");
@@ -312,6 +318,7 @@ fn describe_defaults<'a>(
 fn describe_new_topic(
     defaults: &[(&ConfigKey, CreatableTopicConfigs)],
     topic: &CreatableTopic,
+    is_store: bool,
 ) -> Vec<CreatableTopicConfigs> {
     let own: BTreeMap<&str, &Option<String>> =
         topic.configs.iter().map(|entry| (entry.name.as_str(), &entry.value)).collect();
@@ -322,7 +329,17 @@ fn describe_new_topic(
             config_source: ConfigSource::Topic.to_wire(),
             ..default.clone()
         }),
-        None => (!key.is_internal).then(|| default.clone()),
+        None if key.is_internal => None,
+        None if !is_store => Some(default.clone()),
+        None => match StoreDefault::of(key.name, default.value.as_deref()) {
+            StoreDefault::Inherited => Some(default.clone()),
+            StoreDefault::Own(value) => Some(CreatableTopicConfigs {
+                value: Some(value.to_owned()),
+                config_source: ConfigSource::Default.to_wire(),
+                ..default.clone()
+            }),
+            StoreDefault::Hidden => None,
+        },
     });
     described.collect()
 }

@@ -11,11 +11,13 @@
 //! | [`writes`], [`reads`] | send the requests, and check the responses |
 //! | [`faults`] | the faults that only a store meets |
 //! | [`disk_faults`] | damages and restores disks, and checks that the partitions return |
+//! | [`expiry`] | sets a retention by time, and checks what leaves the disks |
 //! | [`sick_nodes`] | makes one node slow, hung or deaf, and checks that the partitions go on |
 
 mod connections;
 pub(super) mod disk_faults;
 mod driver;
+mod expiry;
 mod faults;
 mod reads;
 mod sick_nodes;

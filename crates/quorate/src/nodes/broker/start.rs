@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_broker::__private::KNOWN_TOPICS_FILE;
 use quorate_broker::lifecycle::LifecycleConfig;
 use quorate_broker::replicas::ReplicaStorageConfig;
 use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig};
@@ -23,7 +24,8 @@ use quorate_runtime::{
 };
 use quorate_sasl::Nonces;
 use quorate_storage::MetadataLog;
-use quorate_storage::vfs::{OsVfs, release_ballast};
+use quorate_storage::file_names::METADATA_PARTITION_DIR;
+use quorate_storage::vfs::{OsVfs, OverflowVfs, release_ballast};
 use quorate_types::{BrokerEpoch, IncarnationId, ReplicaKey, Rng};
 use tokio::runtime::Handle;
 
@@ -31,7 +33,7 @@ use super::handle::{BrokerThreads, SharedBroker};
 use super::hosted_node::{BrokerMessage, HostedNode, UserCode};
 use super::listeners::Listeners;
 use super::socket_thread::SocketThread;
-use super::storage_thread::StorageThread;
+use super::storage_thread::{StorageFiles, StorageThread};
 use super::{BrokerSpec, RunningBroker, publisher_thread};
 use crate::box_future::BoxFuture;
 use crate::nodes::event_handler::log_broker_events;
@@ -255,12 +257,18 @@ impl BrokerSpec {
         let mut config = self.node_config(opened.local, previous_epoch, &mut rng);
         config.lifecycle.closed_replicas = closed_replicas.unwrap_or_default();
         config.lifecycle.has_own_controller = controller.is_some();
-        let node = BrokerNode::new(config, storage_config, opened.state, rng, now)
+        let mut node = BrokerNode::new(config, storage_config, opened.state, rng, now)
             .map_err(|error| StartError::from_raft_error(&self.metadata_log_dir, error))?;
 
+        // Without this file, the broker only keeps the replicas of a topic that it cannot explain.
+        let topics_file =
+            self.metadata_log_dir.join(METADATA_PARTITION_DIR).join(KNOWN_TOPICS_FILE);
+        node.restore_known_topics(&std::fs::read(&topics_file).unwrap_or_default());
+
         let (messages, receiver) = message_channel();
+        let files = StorageFiles { directories: paths, topics_file };
         let (jobs, storage) =
-            StorageThread::start(&name, storage, paths, locks, messages.clone(), tokio.clone())?;
+            StorageThread::start(&name, storage, files, locks, messages.clone(), tokio.clone())?;
         self.start_event_loop(NodeParts {
             node,
             log: opened.log,
@@ -429,8 +437,8 @@ impl BrokerSpec {
     }
 
     fn open_log(&self) -> Result<OpenedLog, StartError> {
-        let vfs = Arc::new(OsVfs);
         let path = &self.metadata_log_dir;
+        let vfs = Arc::new(OverflowVfs::new(Arc::new(OsVfs), path));
         let files = LogDirectory::open(vfs, path, &self.cluster_id, self.node, self.log.clone())?;
         let state = initial_raft_state(&files.recovered_state, self.static_voters.clone(), false)?;
 

@@ -28,6 +28,12 @@ pub(crate) enum StorageCommand {
     },
 }
 
+/// Where the thread writes the broker's own files.
+pub(super) struct StorageFiles {
+    pub directories: Vec<PathBuf>,
+    pub topics_file: PathBuf,
+}
+
 /// The end of the thread.
 pub(crate) struct StorageThread {
     /// Whether the clean-shutdown files were written, if any. It is sent when the storage is
@@ -40,7 +46,7 @@ impl StorageThread {
     pub(super) fn start(
         node_name: &str,
         mut storage: Box<dyn ReplicaStorage>,
-        directories: Vec<PathBuf>,
+        StorageFiles { directories, topics_file }: StorageFiles,
         locks: Vec<DirectoryLock>,
         node: MessageSender<BrokerMessage>,
         tokio: Handle,
@@ -51,6 +57,7 @@ impl StorageThread {
             let _entered = tokio.enter();
             let mut result = Ok(());
             let mut is_unmarked = false;
+            let mut unwritten_topics = None;
             for command in commands {
                 // The first job follows the registration. A start that gives up before it, because
                 // the controllers are down, leaves the files for the next one.
@@ -58,7 +65,11 @@ impl StorageThread {
                     remove_clean_marks(&directories);
                 }
                 match command {
-                    StorageCommand::Run(job) => {
+                    StorageCommand::Run(mut job) => {
+                        unwritten_topics = job.take_known_topics().or(unwritten_topics);
+                        unwritten_topics
+                            .take_if(|file| replace_file(&OsVfs, &topics_file, file).is_ok());
+
                         let result = job.run_with_disk(&mut *storage, |directory, space| {
                             keep_ballast(&OsVfs, directory, space)
                         });

@@ -1,0 +1,153 @@
+//! Which of Kafka's settings a store obeys.
+//!
+//! The nodes, the controller and `health` must agree on that, so all ask here. A setting that would
+//! reach only stores is either obeyed or refused.
+//!
+//! Version 0.2 accepted `retention.ms` and `max.message.bytes`, and ignored them. An upgrade must
+//! neither delete nor refuse entries, so each of the two counts only with a *confirmation*: a
+//! second key with the same value, which the controller writes when somebody sets the first key.
+
+use std::time::Duration;
+
+use quorate_config::{
+    MIN_INSYNC_REPLICAS, Scope, UNCLEAN_LEADER_ELECTION, config_key, config_keys, java,
+};
+use quorate_types::NodeId;
+
+use crate::watermarks::has_watermarks;
+use crate::{ConfigKind, ConfigResource, ConfigValues, MetadataImage};
+
+/// The label under which a node of a store advertises its address for the other nodes.
+pub const PEERS_LABEL: &str = "quorate.store.peers";
+
+/// The size of the largest write: 4 MiB.
+pub const MAX_ENTRY_BYTES: usize = 4 << 20;
+
+const CLEANUP_POLICY: &str = "cleanup.policy";
+const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
+const RETENTION_BYTES: &str = "retention.bytes";
+const RETENTION_MS: &str = "retention.ms";
+
+/// The keys that hold wherever they are set. A store syncs each entry, which meets any `flush.*`.
+const OBEYED_EVERYWHERE: [&str; 3] = [MIN_INSYNC_REPLICAS, "flush.messages", "flush.ms"];
+
+/// What the nodes take from the configuration of a topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StoreSettings {
+    /// The bytes that each replica keeps at least. `None` keeps everything.
+    pub retention_bytes: Option<u64>,
+    /// The age at which an entry expires. `None` keeps everything.
+    pub retention_time: Option<Duration>,
+    /// The size of the largest write.
+    pub max_entry_bytes: usize,
+}
+
+impl StoreSettings {
+    /// Reads a topic's own values. A store inherits none of these settings.
+    pub fn of_topic(configs: &ConfigValues) -> StoreSettings {
+        let number = |key| {
+            let value = configs.get(key).filter(|_| !lacks_confirmation(configs, key))?;
+            u64::try_from(java::parse_long(value)?).ok()
+        };
+        let policy = configs.get(CLEANUP_POLICY);
+        let deletes = policy.is_none_or(|policy| java::split_list(policy).contains(&"delete"));
+
+        let max_entry_bytes = number(MAX_MESSAGE_BYTES).unwrap_or(u64::MAX);
+        StoreSettings {
+            retention_bytes: number(RETENTION_BYTES).filter(|_| deletes),
+            retention_time: number(RETENTION_MS).filter(|_| deletes).map(Duration::from_millis),
+            max_entry_bytes: max_entry_bytes.min(MAX_ENTRY_BYTES as u64) as usize,
+        }
+    }
+}
+
+/// The key of the confirmation, if `key` needs one.
+pub fn confirmation_key(key: &str) -> Option<&'static str> {
+    match key {
+        RETENTION_MS => Some("quorate.store.retention.ms"),
+        MAX_MESSAGE_BYTES => Some("quorate.store.max.message.bytes"),
+        _ => None,
+    }
+}
+
+/// Whether a topic's value has no effect until it is set again.
+pub fn lacks_confirmation(configs: &ConfigValues, key: &str) -> bool {
+    confirmation_key(key).is_some_and(|confirmation| configs.get(confirmation) != configs.get(key))
+}
+
+/// Whether a store keeps the promise of this setting of a topic or a node. A key that Kafka lacks,
+/// such as a placer's, promises nothing about the data, and neither does a throttle.
+pub fn is_obeyed(resource: &ConfigResource, name: &str, value: &str) -> bool {
+    let kind = resource.kind;
+    let key = match kind {
+        ConfigKind::TOPIC => config_key(Scope::Topic, name),
+        _ => config_keys(Scope::Topic)
+            .iter()
+            .find(|key| key.synonyms.iter().any(|synonym| synonym.name == name)),
+    };
+    let Some(key) = key else {
+        return true;
+    };
+
+    let is_default = own_default(key.name).or(key.default) == Some(java::trim(value));
+    match key.name {
+        // The controller elects, and does not read the value of a node.
+        UNCLEAN_LEADER_ELECTION => kind == ConfigKind::TOPIC || resource.name.is_empty(),
+        name if is_default || OBEYED_EVERYWHERE.contains(&name) => true,
+        _ if kind != ConfigKind::TOPIC => false,
+        RETENTION_BYTES | RETENTION_MS => true,
+        CLEANUP_POLICY => !java::split_list(value).contains(&"compact"),
+        MAX_MESSAGE_BYTES => java::parse_long(value) <= Some(MAX_ENTRY_BYTES as i64),
+        name => name.ends_with(".throttled.replicas"),
+    }
+}
+
+/// Explains the refusal of a setting that is not [obeyed](is_obeyed).
+pub fn describe_refusal(name: &str) -> String {
+    format!(
+        "A store would ignore {name}. It obeys {MIN_INSYNC_REPLICAS}, the {UNCLEAN_LEADER_ELECTION} \
+         of a topic or the cluster, and a topic's own {RETENTION_MS}, {RETENTION_BYTES} and \
+         {MAX_MESSAGE_BYTES} up to {MAX_ENTRY_BYTES}. It compacts nothing."
+    )
+}
+
+/// The value for a store's topic that does not set the key, unless that value is inherited.
+pub fn own_default(key: &str) -> Option<&'static str> {
+    match key {
+        RETENTION_BYTES | RETENTION_MS => Some("-1"),
+        MAX_MESSAGE_BYTES => Some("4194304"),
+        CLEANUP_POLICY => Some("delete"),
+        _ => None,
+    }
+}
+
+/// Whether a store's topic that does not set the key uses the value of its node or its cluster.
+pub fn is_inherited(key: &str) -> bool {
+    [MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION].contains(&key)
+        || config_key(Scope::Topic, key).is_none()
+}
+
+/// Whether the registered nodes among these are all nodes of a store, and there is one.
+pub fn are_stores(image: &MetadataImage, nodes: impl IntoIterator<Item = NodeId>) -> bool {
+    let is_store = |id| {
+        has_watermarks(image, id) || image.broker_settings(id).labels.contains_key(PEERS_LABEL)
+    };
+    let mut registered = nodes.into_iter().filter(|id| image.broker(*id).is_some()).peekable();
+    registered.peek().is_some() && registered.all(is_store)
+}
+
+/// Whether only stores receive the configuration of this topic or node, or of the cluster. The
+/// first partition stands for its topic.
+pub fn reaches_only_stores(image: &MetadataImage, resource: &ConfigResource) -> bool {
+    match resource.kind {
+        ConfigKind::TOPIC => {
+            let first = image.topics().by_name(&resource.name).and_then(|topic| topic.partition(0));
+            first.is_some_and(|first| are_stores(image, first.replicas.iter().copied()))
+        }
+        ConfigKind::BROKER if resource.name.is_empty() => {
+            are_stores(image, image.data_brokers().map(|broker| broker.id))
+        }
+        ConfigKind::BROKER => are_stores(image, resource.name.parse().map(NodeId)),
+        _ => false,
+    }
+}

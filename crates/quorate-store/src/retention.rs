@@ -1,0 +1,259 @@
+//! Removes the entries of one replica that its topic's retention no longer keeps.
+//!
+//! Each replica decides for itself, and removes whole segments of committed entries.
+//!
+//! 1. **A segment is small compared with the retention,** in bytes and in time. So an entry leaves
+//!    soon after it is due.
+//! 2. **After a change of the retention, a small log is written again in such segments.** Otherwise
+//!    its only segment would stay until its newest entry is due.
+//! 3. **Only a time that other clocks confirm expires an entry.** The leaders stamp the entries
+//!    with their [agreed clocks](quorate_broker::__private::store::AgreedClock).
+//! 4. **An entry with a stamp in the future is at least as old as the moment at which the replica
+//!    notices that.** Otherwise a clock that was a year ahead would keep the log for a year.
+//! 5. **The bytes that a log has cut or quarantined expire too,** as if they were written then.
+
+use std::io;
+use std::time::Duration;
+
+use quorate_broker::__private::store::ReplicaAccess;
+use quorate_broker::replicas::{LogPosition, PartitionReplica, ReplicaLog};
+use quorate_metadata::__private::store_settings::StoreSettings;
+use quorate_metadata::__private::watermarks::LogTrust;
+use quorate_metadata::ConfigValues;
+use quorate_types::{Backoff, ErrorCode, MonoTime, Offset, WallTime};
+
+use crate::log::{SegmentLimits, SegmentLog};
+use crate::round::Round;
+
+/// Rule 1: the segments in a retention, and the least size and span of one.
+const SEGMENTS_BY_SIZE: u64 = 4;
+const MIN_SEGMENT_BYTES: u64 = 4096;
+const SEGMENTS_BY_TIME: u32 = 32;
+const MIN_SEGMENT_SPAN: Duration = Duration::from_secs(5);
+
+/// A stamp can be early by the delay of a heartbeat.
+const CLOCK_MARGIN: Duration = Duration::from_secs(1);
+
+/// The writes of the partition wait while a job reads the times of so many segments.
+const MAX_SEGMENTS_PER_JOB: usize = 16;
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(16);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_hours(1);
+
+/// How long a log without a retention keeps the bytes that it has cut.
+const MAX_KEPT_AGE: Duration = Duration::from_hours(7 * 24);
+
+type Replica = PartitionReplica<SegmentLog>;
+
+#[derive(Debug)]
+pub(crate) struct Retention {
+    settings: StoreSettings,
+    /// Rule 2.
+    may_need_rewrite: bool,
+    /// When the first segment may be due by its time.
+    next_expiry: MonoTime,
+    /// The pause after a trim that has failed, for example for a lack of room.
+    backoff: Option<Backoff>,
+    /// Rule 4: the log has had this position at this time.
+    noticed: Option<(LogPosition, MonoTime)>,
+    last_cut: Option<Cut>,
+}
+
+/// Rule 5: the kept bytes are older than a time, and than the entries from an offset on.
+#[derive(Debug, Clone, Copy)]
+struct Cut {
+    number: u64,
+    noticed_at: MonoTime,
+    before: Offset,
+}
+
+impl Default for Retention {
+    fn default() -> Retention {
+        Retention::new(StoreSettings::of_topic(&ConfigValues::default()))
+    }
+}
+
+impl Retention {
+    fn new(settings: StoreSettings) -> Retention {
+        Retention {
+            settings,
+            may_need_rewrite: settings.retention_bytes.is_some()
+                || settings.retention_time.is_some(),
+            next_expiry: MonoTime::ZERO,
+            backoff: None,
+            noticed: None,
+            last_cut: None,
+        }
+    }
+
+    pub(crate) fn configure(&mut self, settings: StoreSettings) {
+        if self.settings != settings {
+            *self = Retention::new(settings);
+        }
+    }
+
+    pub(crate) fn segment_limits(&self) -> SegmentLimits {
+        let StoreSettings { retention_bytes, retention_time, .. } = self.settings;
+        let bytes = retention_bytes.map_or(u64::MAX, |bytes| bytes / SEGMENTS_BY_SIZE);
+        let span = retention_time.map(|time| (time / SEGMENTS_BY_TIME).max(MIN_SEGMENT_SPAN));
+        SegmentLimits { bytes: bytes.max(MIN_SEGMENT_BYTES), span }
+    }
+
+    /// Rule 3. What was written before this time is due.
+    fn cutoff(&self, round: &Round) -> Option<WallTime> {
+        let age = self.settings.retention_time?.saturating_add(CLOCK_MARGIN).as_millis();
+        Some(WallTime(round.confirmed?.0.saturating_sub(age.try_into().unwrap_or(i64::MAX))))
+    }
+
+    /// Trims the log, or asks for the job or the timer that it needs.
+    pub(crate) fn apply(&mut self, replica: &mut Replica, round: &mut Round) {
+        let (log, limit) = (replica.log(), replica.high_watermark());
+        let by_size = self.settings.retention_bytes.and_then(|it| log.start_for_size(it, limit));
+        let has_entries = log.start().offset < log.end();
+        self.may_need_rewrite &= has_entries;
+
+        let has_times = self.settings.retention_time.is_some() && has_entries;
+        let lacks_clock = has_times && round.confirmed.is_none();
+        if lacks_clock {
+            round.wake_at(round.now + RETRY_DELAY);
+        }
+        let can_expire = has_times && !lacks_clock && log.end_of_first_segment() <= limit;
+        let is_expiring = can_expire && self.next_expiry <= round.now;
+
+        // The high watermark of a replica that has just begun its role can be far too low.
+        let is_rewriting = self.may_need_rewrite && !lacks_clock && log.start().offset < limit;
+
+        if by_size.is_some() || is_expiring || is_rewriting || self.backoff.is_some() {
+            if let Some(at) =
+                self.backoff.as_ref().map(Backoff::retry_at).filter(|at| round.now < *at)
+            {
+                return round.wake_at(at);
+            }
+            if !round.is_in_job() {
+                return round.request_job();
+            }
+            if self.trim(replica, by_size, is_rewriting, round).is_err() {
+                let backoff =
+                    self.backoff.get_or_insert(Backoff::new(RETRY_DELAY, MAX_RETRY_DELAY));
+                backoff.on_failure(round.now);
+                return round.wake_at(backoff.retry_at());
+            }
+            self.backoff = None;
+        }
+        if can_expire {
+            round.wake_at(self.next_expiry);
+        }
+    }
+
+    fn trim(
+        &mut self,
+        replica: &mut Replica,
+        by_size: Option<Offset>,
+        is_rewriting: bool,
+        round: &Round,
+    ) -> Result<(), ErrorCode> {
+        // A trim that has failed may have excluded segments, and left their files.
+        if self.backoff.is_some() {
+            replica.call_log(SegmentLog::delete_excluded_segments)?;
+        }
+
+        let limit = replica.high_watermark();
+        let by_time = replica.call_log(|log| self.start_for_time(log, limit, round));
+        if let Some(start) = by_size.max(by_time.unwrap_or_default()) {
+            assert!(start <= limit, "an uncommitted entry would expire");
+            replica.trim(start)?;
+        }
+        by_time?;
+
+        if is_rewriting {
+            let (bytes, cutoff) = (self.settings.retention_bytes, self.cutoff(round));
+            if let Some(plan) = replica.call_log(|log| log.plan_rewrite(bytes, cutoff, limit))? {
+                replica.trim(plan.start())?;
+                replica.call_log(|log| log.rewrite(plan))?;
+                self.next_expiry = round.now;
+            }
+            self.may_need_rewrite = false;
+        }
+        Ok(())
+    }
+
+    /// The end of the segments up to `limit` whose entries are all due, if there are any.
+    fn start_for_time(
+        &mut self,
+        log: &SegmentLog,
+        limit: Offset,
+        round: &Round,
+    ) -> io::Result<Option<Offset>> {
+        let Some((cutoff, span)) = self.cutoff(round).zip(self.segment_limits().span) else {
+            return Ok(None);
+        };
+        self.noticed.take_if(|(position, _)| !log.history().epochs.contains(*position));
+        self.next_expiry = round.now;
+
+        let mut start = None;
+        for segment in log.segment_times(limit).take(MAX_SEGMENTS_PER_JOB) {
+            let (end, mut time) = segment?;
+            self.noticed.take_if(|(position, _)| position.offset < end);
+            if time > round.wall {
+                self.noticed.get_or_insert((log.history().end(), round.now));
+            }
+            if let Some((_, noticed_at)) = self.noticed {
+                let age_ms = round.now.since(noticed_at).as_millis() as i64;
+                time = time.min(WallTime(round.wall.0.saturating_sub(age_ms)));
+            }
+
+            // The agreed clock can still jump forward.
+            if time > cutoff {
+                let wait = Duration::from_millis(time.0.abs_diff(cutoff.0));
+                self.next_expiry = round.now + wait.min(span).min(MAX_CHECK_INTERVAL);
+                break;
+            }
+            start = Some(end);
+        }
+        Ok(start)
+    }
+
+    /// Deletes the [kept files](crate::log) that are needless, and applies rule 5.
+    pub(crate) fn expire_kept_files(&mut self, replica: &mut Replica, round: &mut Round) {
+        if !replica.log().has_other_files() {
+            self.last_cut = None;
+            return;
+        }
+
+        let has_clock = round.confirmed.is_some();
+        let interval = self.settings.retention_time.map(|_| match has_clock {
+            true => self.segment_limits().span.unwrap_or_default(),
+            false => RETRY_DELAY,
+        });
+        round.wake_at(round.now + interval.unwrap_or(Duration::MAX).min(MAX_CHECK_INTERVAL));
+
+        let log = replica.log_mut();
+        self.last_cut.take_if(|cut| cut.number != log.cut_count());
+        let new = Cut { number: log.cut_count(), noticed_at: round.now, before: log.end() };
+        let cut = self.last_cut.get_or_insert(new);
+        if log.trust() != LogTrust::Intact {
+            cut.before = log.end();
+        }
+        if has_clock {
+            log.begin_age_of_kept_files(round.wall);
+        }
+
+        // Earlier controllers confirm no time, and the age then begins anew with each process.
+        let stored_age =
+            round.confirmed.zip(log.kept_since()).map(|(now, since)| now.0.saturating_sub(since.0));
+        let is_old = round.now.since(cut.noticed_at) >= MAX_KEPT_AGE
+            || stored_age >= Some(MAX_KEPT_AGE.as_millis() as i64);
+        let have_expired = (self.settings.retention_bytes.is_some()
+            && cut.before < log.start().offset)
+            || log.kept_since().is_some_and(|since| Some(since) <= self.cutoff(round));
+
+        if !have_expired && !log.are_kept_files_needless(is_old) {
+            return;
+        }
+        if !round.is_in_job() {
+            return round.request_job();
+        }
+        let _ = replica.call_log(|log| log.delete_kept_files(have_expired));
+    }
+}
