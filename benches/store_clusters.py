@@ -76,7 +76,7 @@ class Sickness:
 
 
 class StoreCluster:
-    """A controller and nodes. The nodes can have faults, counted syncs, mutual TLS, or a limit of open files."""
+    """A controller and nodes. The nodes can have faults, states, counted syncs, mutual TLS, or a limit of open files."""
 
     def __init__(
         self,
@@ -88,6 +88,7 @@ class StoreCluster:
         has_tls: bool = False,
         max_open_files: int | None = None,
         can_be_sick: bool = False,
+        state_bytes: int | None = None,
     ) -> None:
         self.home = pathlib.Path(tempfile.mkdtemp(dir=parent))
         self.context = TestContext.for_benchmark(None, "quorate", binary.parent, self.home)
@@ -122,6 +123,8 @@ class StoreCluster:
                 self.set_sickness(node_id, Sickness())
             peers = f"127.0.0.1:{self.peer_ports[node_id]}"
             words = ["node", node_id, self.home / f"node-{node_id}", address, peers, *tls]
+            if state_bytes is not None:
+                words.append(f"--state-bytes={state_bytes}")
             self.nodes.append(self._server(f"node-{node_id}", [*limit, *self.command, *words], own))
 
     def _server(self, name: str, argv: Sequence[object], environment: dict[str, str] | None = None) -> procs.Server:

@@ -90,6 +90,9 @@ struct Args {
     /// Run the core of `quorate::store` in place of the example broker.
     #[arg(long)]
     store: bool,
+    /// Give each replica of the store a state.
+    #[arg(long, requires = "store")]
+    states: bool,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -135,6 +138,7 @@ fn main() -> ExitCode {
     options.has_operator_errors = args.operator_errors;
     options.has_unsafe_settings = args.unsafe_settings;
     options.has_repair = args.repair;
+    options.has_states = args.states;
 
     let mut histories = 0;
     let mut violations = 0;

@@ -390,6 +390,7 @@ tests:
       - {series: 'quorate_store_replica_offline{job="s", instance="a", partition="t-0"}', values: 1x70}
       - {series: 'quorate_store_replica_damaged{job="s", instance="a", partition="t-0"}', values: 1x70}
       - {series: 'quorate_store_replica_suspect{job="s", instance="a", partition="t-0"}', values: 1x70}
+      - {series: 'quorate_store_state_failed{job="s", instance="a", partition="t-0"}', values: 1x70}
       - {series: 'quorate_store_replica_lag{job="s", instance="a", partition="t-0"}', values: 5000x70}
     alert_rule_test:
       - {eval_time: 4m, alertname: QuorateStoreReplicaOffline, exp_alerts: []}
@@ -410,6 +411,12 @@ tests:
         exp_alerts:
           - exp_labels: {job: s, instance: a, severity: warning}
             exp_annotations: {summary: "Replicas that may have lost entries and do not catch up at a: 1."}
+      - {eval_time: 4m, alertname: QuorateStoreStateFailed, exp_alerts: []}
+      - eval_time: 65m
+        alertname: QuorateStoreStateFailed
+        exp_alerts:
+          - exp_labels: {job: s, instance: a, severity: critical}
+            exp_annotations: {summary: "States that have failed or write no checkpoint at a: 1."}
       - {eval_time: 4m, alertname: QuorateStoreFollowerLagging, exp_alerts: []}
       - eval_time: 65m
         alertname: QuorateStoreFollowerLagging

@@ -343,6 +343,14 @@ groups:
         annotations:
           summary: "Replicas that may have lost entries and do not catch up at {{ $labels.instance }}: {{ $value }}."
 
+      - alert: QuorateStoreStateFailed
+        expr: count by (job, instance) (quorate_store_state_failed == 1 or quorate_store_checkpoint_failed == 1)
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "States that have failed or write no checkpoint at {{ $labels.instance }}: {{ $value }}."
+
       - alert: QuorateStoreFollowerLagging
         expr: count by (job, instance) (quorate_store_replica_lag > 4096)
         for: 15m

@@ -144,11 +144,11 @@ class Server:
     def alive(self):
         return self.process is not None and self.process.poll() is None
 
-    def rss_mib(self):
-        """Resident memory in MiB."""
+    def rss_mib(self, field="VmRSS"):
+        """Resident memory in MiB. The field `VmHWM` has its peak."""
         with open(f"/proc/{self.process.pid}/status") as status:
             for line in status:
-                if line.startswith("VmRSS:"):
+                if line.startswith(f"{field}:"):
                     return int(line.split()[1]) // 1024
         return 0
 

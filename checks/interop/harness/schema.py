@@ -163,6 +163,10 @@ class Field:
         return data.decode("utf-8", "replace") if self.type == "string" else data
 
 
+# The key of the tagged fields that Kafka's schemas lack: their bytes, by their tags.
+EXTENSIONS = "extensions"
+
+
 class Struct:
     """The fields of a message, or of a struct in it, in one version."""
 
@@ -174,16 +178,19 @@ class Struct:
         self.names = {field.name for field in fields}
 
     def write(self, value, out):
-        if unknown := value.keys() - self.names:
+        if unknown := value.keys() - self.names - {EXTENSIONS}:
             raise ValueError(f"no field {', '.join(sorted(unknown))} in this version")
         for field in self.fields:
             field.write(value.get(field.name, field.default), out)
         if self.flexible:
             given = [(tag, f) for tag, f in sorted(self.tagged.items()) if value.get(f.name, f.default) != f.default]
-            out += uvarint(len(given))
+            extensions = value.get(EXTENSIONS, {})
+            out += uvarint(len(given) + len(extensions))
             for tag, field in given:
                 data = bytearray()
                 field.write(value[field.name], data)
+                out += uvarint(tag) + uvarint(len(data)) + data
+            for tag, data in sorted(extensions.items()):
                 out += uvarint(tag) + uvarint(len(data)) + data
 
     def read(self, source):

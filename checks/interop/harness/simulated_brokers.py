@@ -5,11 +5,14 @@ import threading
 from verdicts.controller import SOFTWARE, is_not_controller, registration, supported_features
 
 from .procs import wait_for_value, wait_until
-from .schema import Schemas
+from .schema import EXTENSIONS, Schemas
 from .steps import Failed, check
 from .wire import Connection, framed
 
 HEARTBEAT_INTERVAL_S = 0.5
+
+# Only library brokers ask for their session. A controller would try to read the logs of any other broker.
+SESSION_REQUEST = {10_015: bytes(9)}
 
 
 class SimulatedBrokers(threading.Thread):
@@ -64,4 +67,4 @@ class SimulatedBrokers(threading.Thread):
     @staticmethod
     def _heartbeat(broker, epoch):
         # The epoch is the offset of the registration, which a broker must have reached to be unfenced.
-        return {"brokerId": broker, "brokerEpoch": epoch, "currentMetadataOffset": epoch}
+        return {"brokerId": broker, "brokerEpoch": epoch, "currentMetadataOffset": epoch, EXTENSIONS: SESSION_REQUEST}

@@ -210,6 +210,9 @@ class MonitoringSuite:
         # This metric has a series only while a worker is ejected, so the step `crash_loop` checks it.
         in_alerts.remove("quorate_worker_ejected")
 
+        # No store runs here. The tests of the crate `quorate` look for these metrics on a store's node.
+        in_alerts = {name for name in in_alerts if not name.startswith("quorate_store_")}
+
         # A rate needs two scrapes.
         def missing():
             return [query for query in [*queries, *in_alerts, *STRIMZI_SERIES] if not self.prometheus.query(query)]

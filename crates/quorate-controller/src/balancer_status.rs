@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_metadata::balancing::{BalancerSettings, DISK_RESERVE_CONFIG};
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_placement::balancer::{Move, MoveReason};
+use quorate_protocol::extensions::StateProblem;
 use quorate_types::{DiskSpace, MonoTime, NodeId, Offset};
 
 use crate::heartbeat::{ReportedDisk, ReportedDisks, Sickness};
@@ -51,6 +52,8 @@ pub struct BalancerStatus {
     pub damaged_entries: BTreeMap<(PartitionId, Offset), Vec<NodeId>>,
     /// The running nodes of a store that are sick. A node appears once for each reason.
     pub sick_nodes: Vec<(NodeId, Sickness)>,
+    /// The replicas on running nodes whose states have a problem, at most 64 for each node.
+    pub state_problems: Vec<(NodeId, PartitionId, StateProblem)>,
 }
 
 impl BalancerStatus {
@@ -67,7 +70,11 @@ impl BalancerStatus {
             running.iter().copied().filter(|id| reports.is_silent(*id, now)).collect();
 
         self.damaged_entries.clear();
+        self.state_problems.clear();
         for id in running {
+            let states = reports.stores.get(id).into_iter().flat_map(|store| &store.states);
+            self.state_problems
+                .extend(states.map(|&(partition, problem)| (id, partition, problem)));
             for (partition, offset) in reports.stores.get(id).iter().flat_map(|it| &it.damaged) {
                 self.damaged_entries.entry((*partition, *offset)).or_default().push(id);
             }

@@ -1,7 +1,8 @@
 //! The fetches of a follower, for as long as its leader and its place in the ISR stay the same.
 //!
 //! A follower sends a request whenever its log ends elsewhere than in the last request. It repeats
-//! a request only on a new connection, after an error, and while it is outside the ISR.
+//! a request only on a new connection, after an error, while it is outside the ISR, and
+//! when its state has changed.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,11 +12,11 @@ use quorate_broker::replicas::{
     FetchedData, FollowedLeader, LogPosition, NeededSnapshot, PartitionReplica,
     ReplicaFetchRequest, ReplicaFetchResponse, ReplicaLog,
 };
-use quorate_types::{Backoff, ErrorCode, MonoTime};
+use quorate_types::{Backoff, ErrorCode, MonoTime, Offset};
 
 use crate::history::LogHistory;
 use crate::log::SegmentLog;
-use crate::messages::{Body, Fetch, Peer, entry_bytes};
+use crate::messages::{Body, Fetch, FollowerState, Peer, entry_bytes};
 use crate::round::Round;
 use crate::writers::time_of_write;
 
@@ -24,6 +25,9 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// How long a full follower outside the ISR pauses after it has discarded entries.
 const FULL_PAUSE: Duration = Duration::from_secs(30);
+
+/// Only a leader whose own state has failed needs to know how far an idle follower's state is.
+const STATE_REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// A larger response is written in a job.
 pub(crate) const SMALL_RESPONSE_BYTES: usize = 256 << 10;
@@ -38,6 +42,10 @@ pub(crate) struct Follower {
     paused_until: MonoTime,
     /// The leader's commits wait for such a follower even before it is in the ISR.
     has_caught_up: bool,
+    /// Whether the log has had all commits of the leader at the last response.
+    has_commits: bool,
+    /// The start of the leader, while the log waits for the permission to skip to it.
+    pub needed_start: Option<Offset>,
 }
 
 impl Follower {
@@ -50,7 +58,17 @@ impl Follower {
             backoff: Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY),
             paused_until: MonoTime::ZERO,
             has_caught_up: false,
+            has_commits: false,
+            needed_start: None,
         }
+    }
+
+    pub(crate) fn has_commits(&self) -> bool {
+        self.has_commits || self.leader.is_in_isr
+    }
+
+    pub(crate) fn on_state_changed(&mut self, round: &mut Round) {
+        round.wake_at(*self.retry_at.get_or_insert(round.now + STATE_REPORT_DELAY));
     }
 
     pub(crate) fn on_connected(&mut self) {
@@ -64,9 +82,12 @@ impl Follower {
         }
     }
 
+    /// The log may skip to a start of the leader up to `skip_limit`.
     pub(crate) fn advance(
         &mut self,
         replica: &mut PartitionReplica<SegmentLog>,
+        state: Option<FollowerState>,
+        skip_limit: Offset,
         round: &mut Round,
     ) {
         while let Some((response, history)) = self.responses.pop_front() {
@@ -74,7 +95,10 @@ impl Follower {
                 round.request_job();
                 return self.responses.push_front((response, history));
             }
-            self.apply_response(replica, response, history, round);
+            self.apply_response(replica, response, history, skip_limit, round);
+        }
+        if self.needed_start > Some(skip_limit) {
+            return;
         }
 
         // There is no request until the log is synced (rule 2 of the store). If the log then drops
@@ -99,7 +123,8 @@ impl Follower {
         self.sent = Some(request);
         self.retry_at = None;
         let needs_response = !self.leader.is_in_isr;
-        let fetch = Fetch { request, high_watermark: replica.high_watermark(), needs_response };
+        let fetch =
+            Fetch { request, high_watermark: replica.high_watermark(), needs_response, state };
         let is_copy = !self.leader.is_in_isr && !self.has_caught_up;
         round.send(Peer::Leader(self.leader.id), Body::Fetch(fetch), is_copy);
     }
@@ -109,6 +134,7 @@ impl Follower {
         replica: &mut PartitionReplica<SegmentLog>,
         mut response: ReplicaFetchResponse,
         history: Bytes,
+        skip_limit: Offset,
         round: &mut Round,
     ) {
         if let Ok(FetchedData::Entries { entries, .. }) = &mut response.result {
@@ -121,12 +147,17 @@ impl Follower {
             _ => None,
         };
 
+        self.needed_start = None;
         let result = replica.handle_fetch_response(response).and_then(|needed| match needed {
+            Some(needed) if needed.position().offset > skip_limit => {
+                self.needed_start = Some(needed.position().offset);
+                Err(ErrorCode::SnapshotNotFound)
+            }
             Some(needed) => begin_at_start_of_leader(replica, needed, history),
             None => Ok(()),
         });
-        let has_committed = leader_high_watermark.is_some_and(|end| end <= replica.log().end());
-        self.has_caught_up = result.is_ok() && is_small && has_committed;
+        self.has_commits = leader_high_watermark.is_some_and(|end| end <= replica.log().end());
+        self.has_caught_up = result.is_ok() && is_small && self.has_commits;
 
         let has_discarded = result == Err(ErrorCode::KafkaStorageError) && !is_empty;
         if has_discarded && leader_high_watermark.is_some() && !self.leader.is_in_isr {

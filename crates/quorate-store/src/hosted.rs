@@ -17,6 +17,8 @@ use quorate_types::{DirectoryId, LeaderEpoch, NodeId, Offset};
 use crate::log::{LogSizes, SegmentLog};
 use crate::replica::{NextRole, StoreReplica};
 use crate::round::Round;
+use crate::state::StateProgress;
+use crate::turns::Turns;
 use crate::watermarks::{ScrubPosition, Watermarks};
 
 /// How far a replica and its followers have come.
@@ -41,11 +43,13 @@ pub struct ReplicaProgress {
     pub high_watermark: Offset,
     /// The end of the log.
     pub end: Offset,
-    /// The size of the log's files.
+    /// The size of the log's files, with the checkpoint.
     pub bytes: u64,
     /// On the leader: each follower, with the number of entries that it has not acknowledged. A
     /// follower that has not fetched in this leader epoch lacks all entries.
     pub follower_lags: Vec<(NodeId, u64)>,
+    /// The replica's state, if the node has states.
+    pub state: Option<StateProgress>,
 }
 
 #[derive(Debug, Clone)]
@@ -60,7 +64,17 @@ pub(crate) struct HostedReplica {
 
 impl HostedReplica {
     pub(crate) fn log_bytes(&self) -> u64 {
-        self.sizes.segments.load(Ordering::Relaxed)
+        self.sizes.segments.load(Ordering::Relaxed) + self.sizes.checkpoint.load(Ordering::Relaxed)
+    }
+
+    /// The room for the next checkpoint, which is read back into a second state with its own files.
+    pub(crate) fn reserved_bytes(&self) -> u64 {
+        self.sizes.reserve.load(Ordering::Relaxed) + self.sizes.scratch.load(Ordering::Relaxed)
+    }
+
+    /// The room that a copy of the replica may need on another node.
+    pub(crate) fn needed_bytes(&self) -> u64 {
+        self.log_bytes() + self.sizes.scratch.load(Ordering::Relaxed) + self.reserved_bytes()
     }
 
     pub(crate) fn other_bytes(&self) -> u64 {
@@ -72,6 +86,7 @@ impl HostedReplica {
 pub(crate) struct Registry {
     pub replicas: BTreeMap<PartitionId, HostedReplica>,
     pub watermarks: BTreeMap<DirectoryId, Arc<Watermarks>>,
+    pub turns: Turns,
     scrub: ScrubPosition,
     /// How often the scrub of this process has reached the last replica.
     scrub_count: u64,
@@ -130,6 +145,7 @@ impl HostedReplicas {
                 is_suspect: replica.log().trust().is_suspect(),
                 is_damaged: replica.log().is_damaged(),
                 kept_bytes: hosted.other_bytes(),
+                state: locked.state.as_ref().map(|state| state.status().progress(replica.log())),
                 start,
                 high_watermark: replica.high_watermark(),
                 end,

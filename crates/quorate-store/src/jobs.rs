@@ -11,11 +11,12 @@ use quorate_types::{DirectoryId, MonoTime, TopicId};
 
 use crate::log::{FinishedSync, LogSync};
 use crate::replica::{Input, StoreReplica};
-use crate::round::Round;
+use crate::round::{Round, Work};
 use crate::scrub::{FinishedStep, ScrubStep};
 use crate::watermarks::Watermarks;
 
-/// The most jobs of replicas that run at once. Each needs a thread, and keeps a file open.
+/// The most jobs of logs that run at once, and the most jobs of states. Each needs a thread, and
+/// may keep a file open.
 pub const MAX_JOBS: usize = 256;
 
 /// A topic whose files hang must leave threads to the other topics.
@@ -29,15 +30,17 @@ const MAX_WAITING_BYTES: usize = 64 << 20;
 pub struct StoreJob {
     pub(crate) job: Job,
     pub(crate) began: MonoTime,
-    pub(crate) watched: WatchedWork,
+    /// The work of a state may rightly take long, so its replica watches it instead of the broker.
+    pub(crate) watched: Option<WatchedWork>,
 }
 
 #[derive(Debug)]
 pub(crate) enum Job {
     Sync(PartitionId, LogSync),
-    Round(Arc<Mutex<StoreReplica>>, Vec<Input>, Round),
+    Round(Arc<Mutex<StoreReplica>>, Vec<Input>, Box<Round>),
     Flush(Arc<Watermarks>),
     Scrub(ScrubStep),
+    State(PartitionId, Work),
 }
 
 /// The result of a [`StoreJob`].
@@ -50,15 +53,17 @@ pub struct StoreJobResult {
 #[derive(Debug)]
 pub(crate) enum JobResult {
     Sync(PartitionId, io::Result<FinishedSync>),
-    Round(Round),
+    Round(Box<Round>),
     Flush(DirectoryId),
     Scrub(FinishedStep),
+    State(PartitionId),
 }
 
 impl Job {
     pub(crate) fn partition(&self) -> Option<PartitionId> {
         match self {
-            Job::Sync(partition, _) | Job::Round(_, _, Round { partition, .. }) => Some(*partition),
+            Job::Sync(partition, _) | Job::State(partition, _) => Some(*partition),
+            Job::Round(_, _, round) => Some(round.partition),
             Job::Scrub(step) => Some(step.position.partition),
             Job::Flush(_) => None,
         }
@@ -69,6 +74,11 @@ impl StoreJob {
     /// Whether the job only writes and syncs a log's new entries.
     pub fn is_sync(&self) -> bool {
         matches!(self.job, Job::Sync(..))
+    }
+
+    /// Whether the job works for a replica's state, and holds no lock.
+    pub fn is_of_state(&self) -> bool {
+        matches!(self.job, Job::State(..))
     }
 
     /// The partition whose files the job uses, unless it uses those of the whole directory.
@@ -90,6 +100,10 @@ impl StoreJob {
                 JobResult::Flush(file.directory.id())
             }
             Job::Scrub(step) => JobResult::Scrub(step.run()),
+            Job::State(partition, Work(work)) => {
+                work();
+                JobResult::State(partition)
+            }
         };
         StoreJobResult { result, began: self.began }
     }

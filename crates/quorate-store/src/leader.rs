@@ -8,9 +8,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_broker::__private::store::{ReplicaAccess, can_commit, do_logs_match, is_out_of_space};
+use quorate_broker::__private::store::{
+    ReplicaAccess, can_commit, do_logs_match, is_member, is_out_of_space, set_readiness,
+};
 use quorate_broker::replicas::{
-    FetchedData, PartitionReplica, ReplicaFetchRequest, ReplicaFetchResponse, ReplicaLog, SharedIsr,
+    FetchedData, LogPosition, PartitionReplica, ReplicaFetchRequest, ReplicaFetchResponse,
+    ReplicaLog, SharedIsr,
 };
 use quorate_types::{ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, WallTime};
 
@@ -18,7 +21,8 @@ use crate::callers::StoreCaller;
 use crate::log::SegmentLog;
 use crate::messages::{Body, Fetch, Peer, memory_of};
 use crate::requests::{MAX_ENTRY_BYTES, StoreError, StoreResponse, Token, WriteId};
-use crate::round::{POLL_INTERVAL, Round};
+use crate::round::{Query, Round};
+use crate::tasks::MAX_SILENCE;
 use crate::writers::encode_write;
 
 /// A batch is full once it has this size. Its last write can nearly double it.
@@ -34,6 +38,9 @@ const MAX_COPY_BYTES: usize = 10 << 20;
 
 /// How often a leader without requests looks at the replicas for which it waits.
 pub(crate) const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The next batch usually brings the followers the high watermark within this time.
+const ANNOUNCE_DELAY: Duration = Duration::from_millis(3);
 
 #[derive(Debug)]
 pub(crate) struct PendingWrite {
@@ -58,10 +65,14 @@ pub(crate) struct Leader {
     began_at: Option<WallTime>,
     /// Whether the epoch begins with the entry that commits the earlier epochs.
     has_empty_entry: bool,
+    /// Whether a committed write still waits for the reply of a state.
+    has_state: bool,
+    /// With a state: the end of each follower's log, and when that has last changed.
+    progress: BTreeMap<NodeId, (Offset, MonoTime)>,
 }
 
 impl Leader {
-    pub(crate) fn new(isr: SharedIsr) -> Leader {
+    pub(crate) fn new(isr: SharedIsr, has_state: bool) -> Leader {
         Leader {
             epoch: isr.leader_epoch(),
             epoch_start: isr.epoch_start(),
@@ -73,21 +84,23 @@ impl Leader {
             bytes_at_response: BTreeMap::new(),
             began_at: None,
             has_empty_entry: false,
+            has_state,
+            progress: BTreeMap::new(),
         }
     }
 
-    /// The retry of a stored write succeeds, even if the topic's `max_bytes` were lowered since.
+    /// The retry of a stored write is spared the `refusal`, for example of a lower limit.
     pub(crate) fn on_write(
         &mut self,
         log: &SegmentLog,
         write: PendingWrite,
-        max_bytes: usize,
+        refusal: Option<StoreError>,
         round: &mut Round,
     ) {
-        match write.data.len() {
+        match refusal {
             _ if !self.needs_append(log, &write, round) => {}
-            bytes if bytes > max_bytes => round.fail(&write.caller, StoreError::TooLarge { bytes }),
-            _ => self.queued.push_back(write),
+            Some(error) => round.fail(&write.caller, error),
+            None => self.queued.push_back(write),
         }
     }
 
@@ -98,8 +111,16 @@ impl Leader {
         round: &mut Round,
     ) {
         let follower = fetch.request.follower;
+        if let Some(state) = fetch.state {
+            set_readiness(&self.isr, follower, state.readiness);
+        }
         match do_logs_match(replica.begin_fetch(round.now, fetch.request)) {
             Ok(do_match) => {
+                let offset = fetch.request.offset;
+                let is_new = |known: Option<&(_, _)>| known.is_none_or(|(end, _)| *end != offset);
+                if self.has_state && do_match && is_new(self.progress.get(&follower)) {
+                    self.progress.insert(follower, (offset, round.now));
+                }
                 fetch.needs_response |= !do_match;
                 self.fetches.insert(follower, fetch);
             }
@@ -108,6 +129,19 @@ impl Leader {
                 refuse_fetch(fetch.request, error, round);
             }
         }
+    }
+
+    /// The first entry that a progressing follower lacks.
+    pub(crate) fn needed_by_copies(&self, now: MonoTime) -> Option<Offset> {
+        let progressing = self.progress.values().filter(|(_, at)| now.since(*at) < MAX_SILENCE);
+        progressing.map(|(end, _)| *end).min()
+    }
+
+    /// Whether the state of an in-sync follower has applied more than this.
+    pub(crate) fn has_follower_beyond(&self, applied: Option<Offset>) -> bool {
+        self.fetches.iter().any(|(follower, fetch)| {
+            fetch.state.and_then(|state| state.applied) > applied && is_member(&self.isr, *follower)
+        })
     }
 
     /// `is_disk_refusing` says whether the last sync has lacked space or a descriptor.
@@ -316,7 +350,7 @@ impl Leader {
         let is_unannounced =
             self.fetches.values().any(|fetch| fetch.high_watermark < high_watermark);
         self.announce_at =
-            is_unannounced.then(|| self.announce_at.unwrap_or(round.now + POLL_INTERVAL));
+            is_unannounced.then(|| self.announce_at.unwrap_or(round.now + ANNOUNCE_DELAY));
         if let Some(at) = self.announce_at {
             round.wake_at(at);
         }
@@ -325,11 +359,17 @@ impl Leader {
     fn acknowledge_commits(&mut self, round: &mut Round) {
         let high_watermark = self.isr.high_watermark();
         self.appended.retain(|(caller, token)| {
-            if token.offset < high_watermark {
-                round.respond(caller, Ok(StoreResponse::Written(*token)));
-                return false;
+            if token.offset >= high_watermark {
+                return round.keep_waiting(caller);
             }
-            round.keep_waiting(caller)
+            if self.has_state {
+                let position =
+                    LogPosition { offset: token.offset + 1, last_epoch: Some(token.epoch) };
+                round.queries.push(Query { caller: caller.clone(), position, read: None });
+            } else {
+                round.respond(caller, Ok(StoreResponse::Written(*token)));
+            }
+            false
         });
     }
 }

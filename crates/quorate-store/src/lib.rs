@@ -16,13 +16,15 @@
 //! | `scrub` | reads all entries in the background, to find damage |
 //! | `hosted` | holds the open replicas for the modules above |
 //! | `replica` | gives one partition its role, its syncs and its watermark |
+//! | `state` | applies the entries to the user's state, and writes and copies its checkpoints |
 //! | `retention` | removes the entries that are due |
 //! | `leader`, `follower`, `reads` | serve the writes, fetches and reads of that partition |
 //! | `mender` | exchanges the entries that damaged logs lack |
+//! | `tasks`, `turns` | run the user's code beside a replica, and queue its large work |
 //! | `round` | collects what one turn of a replica produces |
 //! | `callers` | ends the requests whose time is up |
 //! | `messages` | the protocol between the nodes |
-//! | `log` | stores the entries, and knows their epochs and writers |
+//! | `log` | stores the entries and the checkpoint, and knows their epochs and writers |
 //! | `watermarks` | stores how far each log is committed, so that a log notices a loss |
 //!
 //! [`PartitionReplica`](quorate_broker::replicas::PartitionReplica) makes all decisions about
@@ -101,9 +103,13 @@ mod requests;
 mod retention;
 mod round;
 mod scrub;
+mod state;
 mod storage;
+mod tasks;
 #[cfg(test)]
 mod tests;
+mod turns;
+mod user_state;
 mod watermarks;
 mod writers;
 
@@ -116,5 +122,7 @@ pub use node::{StoreNode, StoreOutput};
 pub use requests::{
     Entry, Freshness, MAX_ENTRY_BYTES, StoreError, StoreRequest, StoreResponse, Token, WriteId,
 };
-pub use storage::StoreStorage;
+pub use state::StateProgress;
+pub use storage::{STATES_MARKER, StoreStorage};
+pub use user_state::{AnyState, CheckpointWriter, StateConfig, StateFactory, StateRead};
 pub use writers::encode_write;

@@ -8,8 +8,11 @@
 //!
 //! A node with a damaged log connects in the same way to any other replica that stores watermarks.
 //! Earlier releases do not know the two messages of mending.
+//!
+//! Nodes with states greet differently, so they never follow a plain store, and none follows them.
 
 use bytes::{Buf, BufMut, Bytes};
+use quorate_broker::__private::store::StateReadiness;
 use quorate_broker::replicas::{
     EpochEnd, FetchedData, LogEntry, LogPosition, ReplicaFetchRequest, ReplicaFetchResponse,
 };
@@ -18,12 +21,13 @@ use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset};
 
 use crate::codec::{GetField, Malformed, PutField};
 use crate::epochs::Epochs;
-use crate::log::Supply;
+use crate::log::{Checkpoint, Supply};
 
 /// The size of the largest frame.
 pub const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
 const MAGIC: &[u8] = b"quorate-store";
+const MAGIC_WITH_STATES: &[u8] = b"quorate-state";
 const PROTOCOL_VERSION: u16 = 1;
 
 /// The memory of a queued message or entry, apart from its data.
@@ -72,12 +76,14 @@ pub struct Hello {
     pub leader: NodeId,
     /// The follower's cluster.
     pub cluster_id: Bytes,
+    /// Whether the follower's replicas have states.
+    pub has_states: bool,
 }
 
 impl Hello {
     /// The frame.
     pub fn encode(&self) -> Bytes {
-        let mut bytes = MAGIC.to_vec();
+        let mut bytes = if self.has_states { MAGIC_WITH_STATES } else { MAGIC }.to_vec();
         bytes.put_u16(PROTOCOL_VERSION);
         bytes.put_i32(self.follower.0);
         bytes.put_i32(self.leader.0);
@@ -87,7 +93,9 @@ impl Hello {
 
     /// Ignores further bytes, in which a later release can offer a newer version.
     pub fn decode(frame: &[u8]) -> Result<Hello, PeerProtocolError> {
-        let mut bytes = frame.strip_prefix(MAGIC).ok_or(PeerProtocolError::NotAStore)?;
+        let has_states = frame.starts_with(MAGIC_WITH_STATES);
+        let magic = if has_states { MAGIC_WITH_STATES } else { MAGIC };
+        let mut bytes = frame.strip_prefix(magic).ok_or(PeerProtocolError::NotAStore)?;
         let version = bytes.try_get_u16().map_err(Malformed::from)?;
         if version != PROTOCOL_VERSION {
             return Err(PeerProtocolError::Version(version));
@@ -95,7 +103,7 @@ impl Hello {
 
         let follower = NodeId(bytes.try_get_i32().map_err(Malformed::from)?);
         let leader = NodeId(bytes.try_get_i32().map_err(Malformed::from)?);
-        Ok(Hello { follower, leader, cluster_id: bytes.get_sized()? })
+        Ok(Hello { follower, leader, cluster_id: bytes.get_sized()?, has_states })
     }
 }
 
@@ -119,6 +127,30 @@ pub(crate) enum Body {
     Supply(Offset),
     /// `None` if the other replica cannot tell whether it has them.
     Supplied(Offset, Option<Supply>),
+    GetPiece(PieceRequest),
+    /// `None` if the leader has no such checkpoint yet.
+    Piece(Option<Piece>),
+}
+
+/// Asks for the bytes at a position of a checkpoint that reaches at least `min_offset`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PieceRequest {
+    pub min_offset: Offset,
+    pub position: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Piece {
+    pub checkpoint: Checkpoint,
+    pub position: u64,
+    pub bytes: Bytes,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FollowerState {
+    pub readiness: StateReadiness,
+    /// `None` unless the state runs.
+    pub applied: Option<Offset>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -128,6 +160,8 @@ pub(crate) struct Fetch {
     pub high_watermark: Offset,
     /// Whether the leader must respond at once, even without news.
     pub needs_response: bool,
+    /// `None` in a plain store.
+    pub state: Option<FollowerState>,
 }
 
 impl Body {
@@ -135,13 +169,14 @@ impl Body {
         let data_bytes = match self {
             Body::Fetched(response, history) => entry_bytes(response) + history.len(),
             Body::Supplied(_, Some(supply)) => memory_of(&supply.entries),
+            Body::Piece(Some(piece)) => piece.bytes.len(),
             _ => 0,
         };
         OVERHEAD_BYTES + data_bytes
     }
 
     pub(crate) fn is_for_leader(&self) -> bool {
-        matches!(self, Body::Fetch(_) | Body::Confirmed(..) | Body::Supply(_))
+        matches!(self, Body::Fetch(_) | Body::Confirmed(..) | Body::Supply(_) | Body::GetPiece(_))
     }
 }
 
@@ -168,6 +203,8 @@ impl PeerMessage {
             Body::Confirmed(..) => 4,
             Body::Supply(_) => 5,
             Body::Supplied(..) => 6,
+            Body::GetPiece(_) => 7,
+            Body::Piece(_) => 8,
         });
         bytes.put_partition(self.partition);
 
@@ -176,6 +213,10 @@ impl PeerMessage {
                 put_request(&mut bytes, fetch.request);
                 bytes.put_i64(fetch.high_watermark.0);
                 bytes.put_u8(fetch.needs_response.into());
+                if let Some(state) = fetch.state {
+                    bytes.put_u8(state.readiness as u8);
+                    bytes.put_i64(state.applied.map_or(0, |end| end.0 + 1));
+                }
             }
             Body::Fetched(response, history) => {
                 put_request(&mut bytes, response.request);
@@ -195,6 +236,17 @@ impl PeerMessage {
                     put_entries(&mut bytes, &supply.entries);
                     supply.committed.encode(&mut bytes);
                 }
+            }
+            Body::GetPiece(request) => {
+                bytes.put_i64(request.min_offset.0);
+                bytes.put_u64(request.position);
+            }
+            Body::Piece(None) => {}
+            Body::Piece(Some(piece)) => {
+                bytes.put_position(piece.checkpoint.position);
+                bytes.put_u64(piece.checkpoint.bytes);
+                bytes.put_u64(piece.position);
+                bytes.put_sized(&piece.bytes);
             }
         }
         bytes.into()
@@ -268,6 +320,18 @@ fn get_supply(bytes: &mut Bytes) -> Result<Option<Supply>, Malformed> {
     Ok(Some(Supply { start, entries, committed: Epochs::decode(bytes)? }))
 }
 
+fn get_follower_state(bytes: &mut Bytes) -> Result<FollowerState, Malformed> {
+    let all = [StateReadiness::Ready, StateReadiness::Cold, StateReadiness::Incomplete];
+    let readiness = *all.get(usize::from(bytes.try_get_u8()?)).ok_or(Malformed)?;
+    let applied = Some(bytes.get_offset()? - 1).filter(|end| *end >= Offset::ZERO);
+    Ok(FollowerState { readiness, applied })
+}
+
+fn get_piece(bytes: &mut Bytes) -> Result<Piece, Malformed> {
+    let checkpoint = Checkpoint { position: bytes.get_position()?, bytes: bytes.try_get_u64()? };
+    Ok(Piece { checkpoint, position: bytes.try_get_u64()?, bytes: bytes.get_sized()? })
+}
+
 fn get_message(bytes: &mut Bytes, follower: NodeId) -> Result<PeerMessage, Malformed> {
     let kind = bytes.try_get_u8()?;
     let partition = bytes.get_partition()?;
@@ -276,6 +340,7 @@ fn get_message(bytes: &mut Bytes, follower: NodeId) -> Result<PeerMessage, Malfo
             request: get_request(bytes, partition, follower)?,
             high_watermark: bytes.get_offset()?,
             needs_response: bytes.try_get_u8()? != 0,
+            state: bytes.has_remaining().then(|| get_follower_state(bytes)).transpose()?,
         }),
         2 => {
             let request = get_request(bytes, partition, follower)?;
@@ -286,6 +351,11 @@ fn get_message(bytes: &mut Bytes, follower: NodeId) -> Result<PeerMessage, Malfo
         4 => Body::Confirmed(bytes.get_epoch()?, bytes.try_get_u64()?),
         5 => Body::Supply(bytes.get_offset()?),
         6 => Body::Supplied(bytes.get_offset()?, get_supply(bytes)?),
+        7 => Body::GetPiece(PieceRequest {
+            min_offset: bytes.get_offset()?,
+            position: bytes.try_get_u64()?,
+        }),
+        8 => Body::Piece(bytes.has_remaining().then(|| get_piece(bytes)).transpose()?),
         _ => return Err(Malformed),
     };
     Ok(PeerMessage { partition, body })

@@ -23,6 +23,7 @@ use crate::replica::Input;
 use crate::requests::{StoreError, StoreRequest, StoreResponse};
 use crate::round::{POLL_INTERVAL, Round};
 use crate::scrub::Scrub;
+use crate::turns::Turns;
 use crate::watermarks::FLUSH_INTERVAL;
 
 /// How often an idle node reads its clock, and shows the broker that its thread runs.
@@ -82,6 +83,9 @@ pub struct StoreNode {
     slots: BTreeMap<PartitionId, Slot>,
     ready: VecDeque<PartitionId>,
     jobs: JobQueue,
+    /// States that hang must leave the threads of the logs alone.
+    state_jobs: JobQueue,
+    turns: Turns,
     /// How long the last sync has taken, and until when that says anything.
     sync_time: (Duration, MonoTime),
     callers: Callers,
@@ -110,8 +114,11 @@ pub struct StoreNode {
 impl StoreNode {
     /// Creates the node for the replicas of a [`StoreStorage`](crate::storage::StoreStorage).
     pub fn new(replicas: HostedReplicas) -> StoreNode {
+        let turns = replicas.lock().turns.clone();
         StoreNode {
             replicas,
+            state_jobs: JobQueue::default(),
+            turns,
             slots: BTreeMap::new(),
             ready: VecDeque::new(),
             jobs: JobQueue::default(),
@@ -219,12 +226,16 @@ impl StoreNode {
                 assert!(slot.is_in_job, "{partition} has run in two jobs at once");
                 slot.is_in_job = false;
                 slot.read_time = if round.has_changed_segments { Duration::ZERO } else { duration };
-                self.finish_round(round);
+                self.finish_round(*round);
                 partition
             }
             JobResult::Flush(directory) => {
                 self.flushing.remove(&directory);
                 return;
+            }
+            JobResult::State(partition) => {
+                self.schedule(partition);
+                return self.state_jobs.on_done(partition.topic);
             }
             JobResult::Scrub(step) => {
                 // The replica mends what the step has found.
@@ -259,10 +270,16 @@ impl StoreNode {
             self.schedule(partition).timer = None;
         }
 
-        while let Some(partition) = self.ready.pop_front() {
-            self.run_replica(partition);
+        loop {
+            self.turns.take_granted().into_iter().for_each(|id| _ = self.schedule(id));
+            if self.ready.is_empty() {
+                break;
+            }
+            while let Some(partition) = self.ready.pop_front() {
+                self.run_replica(partition);
+            }
         }
-        while let Some(job) = self.jobs.pop() {
+        while let Some(job) = self.jobs.pop().or_else(|| self.state_jobs.pop()) {
             self.start_job(job);
         }
 
@@ -395,7 +412,11 @@ impl StoreNode {
             return self.finish_round(round);
         }
         slot.is_in_job = true;
-        self.jobs.push(partition.topic, Job::Round(replica.clone(), inputs, round.in_job()), 0);
+        self.jobs.push(
+            partition.topic,
+            Job::Round(replica.clone(), inputs, round.in_job().into()),
+            0,
+        );
     }
 
     fn finish_round(&mut self, round: Round) {
@@ -436,8 +457,8 @@ impl StoreNode {
 
     fn start_job(&mut self, job: Job) {
         let topic = job.partition().map(|partition| partition.topic);
-        let work = self.link.as_ref().map(|(work, _)| work.clone()).unwrap_or_default();
-        let watched = work.begin(self.now, topic);
+        let link = self.link.as_ref().filter(|_| !matches!(job, Job::State(..)));
+        let watched = link.map(|(work, _)| work.begin(self.now, topic));
         self.outputs.push_back(StoreOutput::Run(StoreJob { job, began: self.now, watched }));
     }
 
@@ -449,6 +470,10 @@ impl StoreNode {
             let bytes = sync.unwritten_bytes();
             self.jobs.push(round.partition.topic, Job::Sync(round.partition, sync), bytes);
         }
+        for work in round.work {
+            self.state_jobs.push(round.partition.topic, Job::State(round.partition, work), 0);
+        }
+        debug_assert!(round.queries.is_empty(), "no state has taken a query");
         for (request, result) in round.responses {
             if self.callers.remove(request) {
                 self.outputs.push_back(StoreOutput::Respond { request, result });

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_broker::__private::store::ReplicaAccess;
-use quorate_broker::replicas::{PartitionReplica, ReplicaLog, UnconfirmedRead};
+use quorate_broker::replicas::{LogPosition, PartitionReplica, ReplicaLog, UnconfirmedRead};
 use quorate_metadata::PartitionId;
 use quorate_types::{MonoTime, Offset};
 
@@ -14,8 +14,8 @@ use crate::leader::IDLE_POLL_INTERVAL;
 use crate::log::SegmentLog;
 use crate::messages::{Body, Peer};
 use crate::requests::{Entry, Freshness, StoreError, StoreResponse, Token};
-use crate::round::Round;
-use crate::writers::user_data;
+use crate::round::{Query, Round};
+use crate::user_state::StateRead;
 
 /// A read returns about this much at most, and a job reads about this much before writes go on.
 const MAX_READ_BYTES: usize = 4 << 20;
@@ -28,6 +28,11 @@ const MAX_CACHED_JOB_TIME: Duration = Duration::from_millis(2);
 
 const MENDING_DELAY: Duration = Duration::from_millis(50);
 
+/// A consumer's call ends before its time limit, and many calls end together.
+const CONSUMER_WAIT: Duration = Duration::from_secs(8);
+const CONSUMER_WAIT_STEP: Duration = Duration::from_secs(1);
+const CONSUMER_BYTES: usize = 1 << 20;
+
 type Replica = PartitionReplica<SegmentLog>;
 
 #[derive(Debug)]
@@ -36,6 +41,41 @@ pub(crate) struct PendingRead {
     pub freshness: Freshness,
     pub from: Offset,
     pub max_bytes: usize,
+    pub kind: ReadKind,
+}
+
+#[derive(Debug)]
+pub(crate) enum ReadKind {
+    Entries,
+    /// Waits for an entry until this time.
+    Next(MonoTime),
+    State(StateRead),
+}
+
+impl PendingRead {
+    pub(crate) fn next(caller: StoreCaller, after: Option<Token>, now: MonoTime) -> PendingRead {
+        let until = (now + CONSUMER_WAIT).0.next_multiple_of(CONSUMER_WAIT_STEP.as_micros() as u64);
+        PendingRead {
+            caller,
+            freshness: after.map_or(Freshness::Any, Freshness::After),
+            from: after.map_or(Offset::ZERO, |token| Offset(token.offset.0.saturating_add(1))),
+            max_bytes: CONSUMER_BYTES,
+            kind: ReadKind::Next(MonoTime(until)),
+        }
+    }
+
+    fn waits_until(&self) -> MonoTime {
+        if let ReadKind::Next(until) = self.kind { until } else { MonoTime::ZERO }
+    }
+
+    pub(crate) fn of_state(
+        caller: StoreCaller,
+        freshness: Freshness,
+        read: StateRead,
+    ) -> PendingRead {
+        let (from, kind) = (Offset(i64::MAX), ReadKind::State(read));
+        PendingRead { caller, freshness, from, max_bytes: 0, kind }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -49,6 +89,12 @@ pub(crate) struct Reads {
     /// The reads that have met a damaged entry, and when they try again.
     blocked: Vec<PendingRead>,
     retry_at: MonoTime,
+    /// The consumers that have all entries. They cost nothing until the high watermark changes, or
+    /// the first of them is due.
+    idle: Vec<PendingRead>,
+    idle_until: Option<(Offset, MonoTime)>,
+    /// Whether the replica learns of new commits, so that a consumer may stay with it.
+    pub is_in_sync: bool,
 }
 
 impl Reads {
@@ -81,6 +127,7 @@ impl Reads {
 
     pub(crate) fn refuse_all(&mut self, round: &mut Round) {
         self.refuse_unconfirmed(round);
+        self.ready.append(&mut self.idle);
         for read in self.ready.drain(..).chain(self.due.drain(..)).chain(self.blocked.drain(..)) {
             round.fail(&read.caller, StoreError::NotLeader);
         }
@@ -120,13 +167,31 @@ impl Reads {
         } else if !self.blocked.is_empty() {
             round.wake_at(self.retry_at);
         }
+        let high_watermark = replica.high_watermark();
+        if self.idle_until.take_if(|(end, _)| *end != high_watermark).is_some() {
+            self.ready.append(&mut self.idle);
+        } else if self.idle_until.is_some_and(|(_, at)| at <= round.now) {
+            self.ready.extend(self.idle.extract_if(.., |read| read.waits_until() <= round.now));
+            let first = self.idle.iter().map(PendingRead::waits_until).min();
+            self.idle_until = first.map(|at| (high_watermark, at));
+        }
+
         for read in std::mem::take(&mut self.ready) {
+            let needs_file =
+                read.from < replica.high_watermark() && !replica.log().has_in_memory(read.from);
+            let needs_file = needs_file || read.from < replica.log().start().offset;
             match is_fresh(replica, &read, round.partition) {
-                Ok(true) if read.from < replica.high_watermark() => self.due.push_back(read),
+                Ok(true) if needs_file => self.due.push_back(read),
                 _ => _ = self.respond(replica, read, round),
             }
         }
+        self.serve_from_files(replica, round);
+        if let Some((_, at)) = self.idle_until {
+            round.wake_at(at);
+        }
+    }
 
+    fn serve_from_files(&mut self, replica: &mut Replica, round: &mut Round) {
         // The outputs of a job leave only at its end.
         let may_read = round.is_in_job() && !round.advances_write();
         let is_cached = !round.read_time.is_zero() && round.read_time < MAX_CACHED_JOB_TIME;
@@ -147,8 +212,22 @@ impl Reads {
 
     /// Responds, unless the read has to wait. Returns the bytes that were read.
     fn respond(&mut self, replica: &mut Replica, read: PendingRead, round: &mut Round) -> usize {
+        // The high watermark may advance during the read, and must then wake an idle consumer.
+        let high_watermark = replica.high_watermark();
+
         // A truncation may have removed the token's write while the read has waited for its job.
         let result = match is_fresh(replica, &read, round.partition) {
+            Ok(true) if let ReadKind::State(function) = read.kind => {
+                let offset = match read.freshness {
+                    Freshness::Latest => high_watermark,
+                    Freshness::After(token) => token.offset + 1,
+                    Freshness::Any => Offset::ZERO,
+                };
+                let position =
+                    LogPosition { offset, last_epoch: replica.log().epoch_at(offset - 1) };
+                round.queries.push(Query { caller: read.caller, position, read: Some(function) });
+                return 0;
+            }
             Ok(true) => Some(read_entries(replica, round.partition, &read)),
             Ok(false) => None,
             Err(error) => Some(Err(error)),
@@ -166,6 +245,18 @@ impl Reads {
             None => {
                 self.ready.extend(Some(read).filter(|read| round.keep_waiting(&read.caller)));
                 return 0;
+            }
+            Some(Ok(entries))
+                if entries.is_empty()
+                    && let ReadKind::Next(until) = read.kind =>
+            {
+                if round.now < until {
+                    let (end, at) = self.idle_until.get_or_insert((high_watermark, until));
+                    (*end, *at) = (high_watermark.min(*end), until.min(*at));
+                    self.idle.push(read);
+                    return 0;
+                }
+                if self.is_in_sync { Ok(entries) } else { Err(StoreError::NotLeader) }
             }
             Some(result) => result,
         };
@@ -217,21 +308,25 @@ fn read_entries(
     }
 
     // An empty result must mean that nothing follows, so the empty entries are skipped.
-    loop {
+    while from < replica.high_watermark() {
         let read = replica.read_to_high_watermark(from, max_bytes);
         let read = read.map_err(|_| replica.log().refusal_or(StoreError::Unavailable))?;
         assert!(read.first().is_none_or(|first| first.offset == from), "a read skips an entry");
 
         let mut entries = Vec::new();
         for entry in read.iter().filter(|entry| !entry.data.is_empty()) {
+            let mut entry = Entry::of_write(partition, entry).ok_or(StoreError::Unavailable)?;
+
             // The copy keeps a small entry from holding the whole buffer of the read.
-            let data = user_data(&entry.data).ok_or(StoreError::Unavailable)?;
-            let token = Token { partition, offset: entry.offset, epoch: entry.epoch };
-            entries.push(Entry { offset: entry.offset, token, data: Bytes::copy_from_slice(data) });
+            if !replica.log().has_in_memory(entry.offset) {
+                entry.data = Bytes::copy_from_slice(&entry.data);
+            }
+            entries.push(entry);
         }
         match read.last() {
             Some(last) if entries.is_empty() => from = last.end,
             _ => return Ok(entries),
         }
     }
+    Ok(Vec::new())
 }

@@ -1,4 +1,4 @@
-//! One replica of a store: its role, its syncs and its watermark.
+//! One replica of a store: its role, its syncs, its watermark and its state.
 
 use std::io;
 use std::sync::Arc;
@@ -19,13 +19,16 @@ use crate::leader::{Leader, MAX_BATCH_WRITES, PendingWrite, refuse_fetch};
 use crate::log::{FinishedSync, SegmentLog};
 use crate::mender::{Mender, refuse_supply};
 use crate::messages::Body;
-use crate::reads::{PendingRead, Reads};
+use crate::reads::{PendingRead, ReadKind, Reads};
 use crate::requests::{MAX_ENTRY_BYTES, StoreError, StoreRequest};
 use crate::retention::Retention;
 use crate::round::{POLL_INTERVAL, Round};
+use crate::state::{ReplicaState, RoleView};
 use crate::watermarks::ScrubPosition;
 
 const SYNC_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+const HAND_OVER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A role that the storage has left for the replica's next job, with the limit on its segments.
 pub(crate) type NextRole = Arc<Mutex<Option<(AssignedReplica, u64)>>>;
@@ -65,6 +68,7 @@ enum Role {
 #[derive(Debug)]
 pub(crate) struct StoreReplica {
     pub replica: PartitionReplica<SegmentLog>,
+    pub state: Option<ReplicaState>,
     role: Role,
     pub next_role: NextRole,
     reads: Reads,
@@ -79,18 +83,22 @@ pub(crate) struct StoreReplica {
 }
 
 impl StoreReplica {
-    pub(crate) fn new(mut replica: PartitionReplica<SegmentLog>) -> StoreReplica {
+    pub(crate) fn new(
+        mut replica: PartitionReplica<SegmentLog>,
+        state: Option<ReplicaState>,
+    ) -> StoreReplica {
         replica.restore_high_watermark(replica.log().stored_high_watermark());
         StoreReplica {
             described_trust: replica.log().trust(),
             replica,
+            state,
             role: Role::Idle,
             next_role: NextRole::default(),
             reads: Reads::default(),
             mender: Mender::default(),
             is_syncing: false,
             sync_retry_at: None,
-            retention: Retention::default(),
+            retention: Retention::unknown(),
             max_entry_bytes: MAX_ENTRY_BYTES,
         }
     }
@@ -112,22 +120,38 @@ impl StoreReplica {
             }
             self.describe_log()
         });
+        if matches!(assigned.role, ReplicaRole::Leader(_)) && !matches!(self.role, Role::Leader(_))
+        {
+            self.skip_to_checkpoint();
+        }
         self.replica.assign(assigned);
 
         let settings = StoreSettings::of_topic(&assigned.configs);
         self.max_entry_bytes = settings.max_entry_bytes;
-        self.retention.configure(settings);
+        self.retention.configure(settings, self.state.is_some());
         let mut limits = self.retention.segment_limits();
         limits.bytes = limits.bytes.min(segment_bytes);
         self.replica.log_mut().set_segment_limits(limits);
+        self.reads.is_in_sync = is_in_isr(assigned);
 
         let role = match (&assigned.role, &self.role) {
             (ReplicaRole::Leader(isr), Role::Leader(leader)) if *isr == leader.isr => return,
-            (ReplicaRole::Leader(isr), _) => Role::Leader(Leader::new(isr.clone())),
+            (ReplicaRole::Leader(isr), _) => {
+                Role::Leader(Leader::new(isr.clone(), self.state.is_some()))
+            }
             (ReplicaRole::Follower(leader), _) => Role::Follower(Follower::new(leader.clone())),
             (ReplicaRole::Idle, _) => Role::Idle,
         };
         self.set_role(role, round);
+    }
+
+    /// A forced election can choose a replica that has copied a checkpoint, but not yet the entries
+    /// before it. Those entries are of no use without an earlier checkpoint.
+    fn skip_to_checkpoint(&mut self) {
+        let log = self.replica.log();
+        if self.state.is_some() && !log.is_complete() && log.stored_checkpoint().is_some() {
+            self.replica.skip_entries(SegmentLog::skip_to_checkpoint);
+        }
     }
 
     fn update_trust(&mut self, assigned: &AssignedReplica) {
@@ -141,12 +165,7 @@ impl StoreReplica {
             log.set_eligible_in(assigned.leader_epoch);
         }
 
-        let is_in_isr = match &assigned.role {
-            ReplicaRole::Leader(_) => true,
-            ReplicaRole::Follower(leader) => leader.is_in_isr,
-            ReplicaRole::Idle => false,
-        };
-        if is_in_isr && !self.replica.is_offline() {
+        if is_in_isr(assigned) && !self.replica.is_offline() {
             // The election has accepted this log as it is, and a leader cannot wait with the cut.
             match self.replica.call_log(|log| log.cut_rest().map_err(io::Error::other)) {
                 Ok(()) => self.replica.log_mut().set_trust(LogTrust::Intact),
@@ -196,6 +215,7 @@ impl StoreReplica {
         }
         self.reads.refuse_all(round);
         self.mender.stop(&self.replica, round);
+        self.state.iter_mut().for_each(|state| state.stop(&self.replica, round));
     }
 
     fn set_role(&mut self, role: Role, round: &mut Round) {
@@ -203,6 +223,7 @@ impl StoreReplica {
             leader.stop(round);
         }
         self.reads.refuse_unconfirmed(round);
+        self.state.iter_mut().for_each(|state| state.take_queries(round));
     }
 
     /// Handles the inputs, and then does all that has become possible.
@@ -225,19 +246,30 @@ impl StoreReplica {
 
         // A log that is only a prefix must not change, and acknowledges nothing.
         let is_whole = self.replica.log().cause_of_rest().is_none();
+        let acknowledged = self.replica.high_watermark();
         match &mut self.role {
             Role::Leader(leader) => {
                 leader.advance(&mut self.replica, self.sync_retry_at.is_some(), round);
                 self.reads.confirm(&mut self.replica, round);
             }
-            Role::Follower(follower) if is_whole => follower.advance(&mut self.replica, round),
+            Role::Follower(follower) if is_whole => {
+                let state = self.state.as_ref();
+                let report = state.map(|state| state.status().of_follower(self.replica.log()));
+                let skip_limit =
+                    state.map_or(Offset(i64::MAX), |it| it.skip_limit(&self.replica, round));
+                follower.advance(&mut self.replica, report, skip_limit, round);
+            }
             Role::Follower(_) | Role::Idle | Role::Stopped => {}
         }
 
         self.begin_sync(round);
         self.reads.serve(&mut self.replica, round);
         if is_whole {
-            self.retention.apply(&mut self.replica, round);
+            let limit = self.advance_state(acknowledged, round);
+            self.retention.apply(&mut self.replica, limit, round);
+        }
+        for query in std::mem::take(&mut round.queries) {
+            round.fail(&query.caller, StoreError::StateUnavailable);
         }
         self.retention.expire_kept_files(&mut self.replica, round);
         self.store_watermark();
@@ -252,6 +284,47 @@ impl StoreReplica {
         } else if self.replica.log().has_unsearched_damage() {
             round.wake_at(round.now + POLL_INTERVAL);
         }
+    }
+
+    /// `acknowledged` is the high watermark from before the leader has looked at its writers. The
+    /// broker's thread can raise it, and a command must not be applied before its writer waits.
+    /// Returns how far the log may be trimmed.
+    fn advance_state(&mut self, acknowledged: Offset, round: &mut Round) -> Offset {
+        let Some(state) = &mut self.state else {
+            return Offset(i64::MAX);
+        };
+        let (leader, follower) = match &mut self.role {
+            Role::Leader(leader) => (Some(&*leader), None),
+            Role::Follower(follower) => (None, Some(follower)),
+            Role::Idle | Role::Stopped => (None, None),
+        };
+        let needed_by_copies = leader.and_then(|leader| leader.needed_by_copies(round.now));
+        let role = RoleView {
+            is_leader: leader.is_some(),
+            leader: follower.as_ref().map(|follower| follower.leader.id),
+            committed: if leader.is_some() { acknowledged } else { self.replica.high_watermark() },
+            has_commits: follower.as_ref().is_none_or(|follower| follower.has_commits()),
+            needed_start: follower.as_ref().and_then(|follower| follower.needed_start),
+            needed_by_copies: needed_by_copies.unwrap_or(Offset(i64::MAX)),
+        };
+        if role.committed < self.replica.high_watermark() {
+            round.wake_at(round.now);
+        }
+
+        let before = state.status().of_follower(self.replica.log());
+        let limit = state.advance(&mut self.replica, role, round);
+        let status = state.status();
+        if let Some(follower) =
+            follower.filter(|_| status.of_follower(self.replica.log()) != before)
+        {
+            follower.on_state_changed(round);
+        }
+        if status.has_failed() && leader.is_some_and(|it| it.has_follower_beyond(status.reached()))
+        {
+            StoreLink(self.replica.directory()).hand_over(round.partition);
+            round.wake_at(round.now + HAND_OVER_INTERVAL);
+        }
+        limit
     }
 
     fn take_next_role(&mut self, round: &mut Round) {
@@ -287,6 +360,11 @@ impl StoreReplica {
         position.until = position.until.min(self.replica.log().end());
         let mut read = (position.until, 0);
         if !matches!(self.role, Role::Stopped) {
+            if position.from == Offset::ZERO
+                && let Ok(bytes @ 1..) = self.replica.call_log(SegmentLog::scrub_checkpoint)
+            {
+                return bytes;
+            }
             read = self.replica.call_log(|log| log.scrub(position.from, max_bytes)).unwrap_or(read);
         }
         position.from = read.0;
@@ -320,12 +398,40 @@ impl StoreReplica {
             }
 
             (Input::Request(caller, StoreRequest::Write(id, data)), Role::Leader(leader)) => {
-                let write = PendingWrite { caller, id, data };
-                leader.on_write(self.replica.log(), write, self.max_entry_bytes, round);
+                let bytes = data.len();
+                let is_unavailable =
+                    self.state.as_ref().is_some_and(|it| !it.status().is_available());
+                let refusal =
+                    (bytes > self.max_entry_bytes).then_some(StoreError::TooLarge { bytes });
+                let refusal = refusal.or(is_unavailable.then_some(StoreError::StateUnavailable));
+                leader.on_write(
+                    self.replica.log(),
+                    PendingWrite { caller, id, data },
+                    refusal,
+                    round,
+                );
             }
             (Input::Request(caller, StoreRequest::Read { freshness, from, max_bytes }), _) => {
-                let read = PendingRead { caller, freshness, from, max_bytes };
+                let read =
+                    PendingRead { caller, freshness, from, max_bytes, kind: ReadKind::Entries };
                 self.reads.add(&mut self.replica, read, round);
+            }
+            (Input::Request(caller, StoreRequest::Next(after)), _) => {
+                let read = PendingRead::next(caller, after, round.now);
+                self.reads.add(&mut self.replica, read, round);
+            }
+            (Input::Request(caller, StoreRequest::ReadState(freshness, read)), _) => {
+                let read = PendingRead::of_state(caller, freshness, read);
+                self.reads.add(&mut self.replica, read, round);
+            }
+
+            (Input::Message(from, Body::GetPiece(request)), _)
+                if let Some(state) = &mut self.state =>
+            {
+                state.on_piece_request(from, request);
+            }
+            (Input::Message(from, Body::Piece(piece)), _) if let Some(state) = &mut self.state => {
+                state.on_piece(from, piece);
             }
 
             (Input::Message(_, Body::Fetch(fetch)), Role::Leader(leader)) => {
@@ -379,5 +485,13 @@ impl StoreReplica {
     fn delay_sync(&mut self, round: &mut Round) {
         self.sync_retry_at = Some(round.now + SYNC_RETRY_DELAY);
         round.wake_at(round.now + SYNC_RETRY_DELAY);
+    }
+}
+
+fn is_in_isr(assigned: &AssignedReplica) -> bool {
+    match &assigned.role {
+        ReplicaRole::Leader(_) => true,
+        ReplicaRole::Follower(leader) => leader.is_in_isr,
+        ReplicaRole::Idle => false,
     }
 }

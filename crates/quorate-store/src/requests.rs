@@ -1,9 +1,13 @@
 //! What a user asks of the store, and what the store responds.
 
 use bytes::Bytes;
+use quorate_broker::replicas::LogEntry;
 use quorate_metadata::__private::store_settings;
 use quorate_metadata::PartitionId;
 use quorate_types::{ErrorCode, LeaderEpoch, Offset, Uuid, WallTime};
+
+use crate::user_state::StateRead;
+use crate::writers::decode_write;
 
 /// The size of the largest write: 4 MiB.
 pub const MAX_ENTRY_BYTES: usize = store_settings::MAX_ENTRY_BYTES;
@@ -56,12 +60,41 @@ pub enum Freshness {
 pub struct Entry {
     /// The position in the partition. Offsets increase, but a change of the leader can skip one.
     pub offset: Offset,
-    /// Pass the token of the last entry that you have applied to [`Freshness::After`]. The read
-    /// then fails if a forced election has removed that entry, instead of continuing another
-    /// history.
+    /// Pass the token of the last entry that you have applied to `Store::next`. The call then fails
+    /// if a forced election has removed that entry, instead of continuing another history.
     pub token: Token,
     /// The bytes that were written.
     pub data: Bytes,
+    /// The id of the write. It is all zeros in an entry that version 0.2 has serialized.
+    #[cfg_attr(feature = "serde", serde(default = "unknown_id"))]
+    pub id: WriteId,
+    /// When the leader has appended the entry. It is the same on all replicas, so a state may use
+    /// it as its clock, but a later entry can have an earlier time.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub time: WallTime,
+}
+
+#[cfg(feature = "serde")]
+fn unknown_id() -> WriteId {
+    WriteId { writer: Uuid::from_bytes([0; 16]), sequence: 0, time: WallTime(0) }
+}
+
+impl Entry {
+    /// An entry as a store would return it, for example for the tests of a state.
+    pub fn new(token: Token, id: WriteId, time: WallTime, data: Bytes) -> Entry {
+        Entry { offset: token.offset, token, data, id, time }
+    }
+
+    /// `None` if the entry is not a write. The result shares the entry's buffer.
+    pub(crate) fn of_write(partition: PartitionId, entry: &LogEntry) -> Option<Entry> {
+        let (id, time, data) = decode_write(&entry.data)?;
+        Some(Entry::new(
+            Token { partition, offset: entry.offset, epoch: entry.epoch },
+            id,
+            time,
+            data,
+        ))
+    }
 }
 
 /// Why a write or a read has failed.
@@ -129,6 +162,15 @@ pub enum StoreError {
         "the node has reached its limit of open files; raise it (ulimit -n), or close connections"
     )]
     TooManyOpenFiles,
+    /// The replica's state is being restored, is far behind, or has failed.
+    #[error("the partition's state is being restored, lags or has failed; retry, and see `health`")]
+    StateUnavailable,
+    /// An earlier attempt of the command has taken effect, and its reply is not stored any more.
+    #[error("the command has taken effect at offset {}, but its reply is gone", token.offset)]
+    AlreadyApplied {
+        /// The token of the command.
+        token: Token,
+    },
 }
 
 impl StoreError {
@@ -146,12 +188,13 @@ impl StoreError {
         use StoreError::*;
         match self {
             NotLeader | LeaderChanged | NotEnoughReplicas | TimedOut | Overloaded | OutOfSpace
-            | Unavailable | TooManyOpenFiles => true,
+            | Unavailable | TooManyOpenFiles | StateUnavailable => true,
             TooLarge { .. }
             | IdSuperseded
             | IdTooOld
             | IdInFuture
             | Expired { .. }
+            | AlreadyApplied { .. }
             | UnknownToken => false,
         }
     }
@@ -162,13 +205,20 @@ impl StoreError {
         use StoreError::*;
         matches!(
             self,
-            LeaderChanged | TimedOut | Unavailable | IdSuperseded | IdTooOld | TooManyOpenFiles
+            LeaderChanged
+                | TimedOut
+                | Unavailable
+                | IdSuperseded
+                | IdTooOld
+                | TooManyOpenFiles
+                | StateUnavailable
+                | AlreadyApplied { .. }
         )
     }
 }
 
 /// A request to the replica of one partition.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub enum StoreRequest {
     /// Appends at most [`MAX_ENTRY_BYTES`], unless the log has a write with this id.
     Write(WriteId, Bytes),
@@ -181,6 +231,10 @@ pub enum StoreRequest {
         /// About how many bytes to return.
         max_bytes: usize,
     },
+    /// Reads the entries after a token, and waits several seconds for one.
+    Next(Option<Token>),
+    /// Reads the replica's state.
+    ReadState(Freshness, StateRead),
 }
 
 /// The result of a [`StoreRequest`].
@@ -190,4 +244,8 @@ pub enum StoreResponse {
     Written(Token),
     /// The entries of a read.
     Entries(Vec<Entry>),
+    /// The write is committed, and the replica's state has given this reply.
+    Applied(Token, Bytes),
+    /// The function has run, after this write and before the next one.
+    StateRead(Option<Token>),
 }

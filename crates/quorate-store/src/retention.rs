@@ -11,6 +11,8 @@
 //! 4. **An entry with a stamp in the future is at least as old as the moment at which the replica
 //!    notices that.** Otherwise a clock that was a year ahead would keep the log for a year.
 //! 5. **The bytes that a log has cut or quarantined expire too,** as if they were written then.
+//! 6. **A log with a state is trimmed as far as the state allows,** and a retention only keeps
+//!    more.
 
 use std::io;
 use std::time::Duration;
@@ -31,6 +33,10 @@ const MIN_SEGMENT_BYTES: u64 = 4096;
 const SEGMENTS_BY_TIME: u32 = 32;
 const MIN_SEGMENT_SPAN: Duration = Duration::from_secs(5);
 
+/// Rule 6. A checkpoint may be a day old, so smaller segments would only be many.
+const SEGMENT_BYTES_WITH_STATE: u64 = 1 << 20;
+const SEGMENT_SPAN_WITH_STATE: Duration = Duration::from_hours(6);
+
 /// A stamp can be early by the delay of a heartbeat.
 const CLOCK_MARGIN: Duration = Duration::from_secs(1);
 
@@ -49,6 +55,7 @@ type Replica = PartitionReplica<SegmentLog>;
 #[derive(Debug)]
 pub(crate) struct Retention {
     settings: StoreSettings,
+    has_state: bool,
     /// Rule 2.
     may_need_rewrite: bool,
     /// When the first segment may be due by its time.
@@ -68,16 +75,16 @@ struct Cut {
     before: Offset,
 }
 
-impl Default for Retention {
-    fn default() -> Retention {
-        Retention::new(StoreSettings::of_topic(&ConfigValues::default()))
-    }
-}
-
 impl Retention {
-    fn new(settings: StoreSettings) -> Retention {
+    /// Keeps everything until it is configured.
+    pub(crate) fn unknown() -> Retention {
+        Retention::new(StoreSettings::of_topic(&ConfigValues::default()), false)
+    }
+
+    fn new(settings: StoreSettings, has_state: bool) -> Retention {
         Retention {
             settings,
+            has_state,
             may_need_rewrite: settings.retention_bytes.is_some()
                 || settings.retention_time.is_some(),
             next_expiry: MonoTime::ZERO,
@@ -87,9 +94,9 @@ impl Retention {
         }
     }
 
-    pub(crate) fn configure(&mut self, settings: StoreSettings) {
-        if self.settings != settings {
-            *self = Retention::new(settings);
+    pub(crate) fn configure(&mut self, settings: StoreSettings, has_state: bool) {
+        if (self.settings, self.has_state) != (settings, has_state) {
+            *self = Retention::new(settings, has_state);
         }
     }
 
@@ -97,6 +104,10 @@ impl Retention {
         let StoreSettings { retention_bytes, retention_time, .. } = self.settings;
         let bytes = retention_bytes.map_or(u64::MAX, |bytes| bytes / SEGMENTS_BY_SIZE);
         let span = retention_time.map(|time| (time / SEGMENTS_BY_TIME).max(MIN_SEGMENT_SPAN));
+        if self.has_state {
+            let span = span.max(Some(SEGMENT_SPAN_WITH_STATE));
+            return SegmentLimits { bytes: bytes.max(SEGMENT_BYTES_WITH_STATE), span };
+        }
         SegmentLimits { bytes: bytes.max(MIN_SEGMENT_BYTES), span }
     }
 
@@ -106,10 +117,12 @@ impl Retention {
         Some(WallTime(round.confirmed?.0.saturating_sub(age.try_into().unwrap_or(i64::MAX))))
     }
 
-    /// Trims the log, or asks for the job or the timer that it needs.
-    pub(crate) fn apply(&mut self, replica: &mut Replica, round: &mut Round) {
-        let (log, limit) = (replica.log(), replica.high_watermark());
-        let by_size = self.settings.retention_bytes.and_then(|it| log.start_for_size(it, limit));
+    /// Trims the log up to `limit` at most, or asks for the job or the timer that it needs.
+    pub(crate) fn apply(&mut self, replica: &mut Replica, limit: Offset, round: &mut Round) {
+        let (log, limit) = (replica.log(), limit.min(replica.high_watermark()));
+        let keeps_nothing = self.has_state && self.settings.retention_time.is_none();
+        let kept_bytes = self.settings.retention_bytes.or(keeps_nothing.then_some(0));
+        let by_size = kept_bytes.and_then(|bytes| log.start_for_size(bytes, limit));
         let has_entries = log.start().offset < log.end();
         self.may_need_rewrite &= has_entries;
 
@@ -133,7 +146,7 @@ impl Retention {
             if !round.is_in_job() {
                 return round.request_job();
             }
-            if self.trim(replica, by_size, is_rewriting, round).is_err() {
+            if self.trim(replica, limit, by_size, is_rewriting, round).is_err() {
                 let backoff =
                     self.backoff.get_or_insert(Backoff::new(RETRY_DELAY, MAX_RETRY_DELAY));
                 backoff.on_failure(round.now);
@@ -149,6 +162,7 @@ impl Retention {
     fn trim(
         &mut self,
         replica: &mut Replica,
+        limit: Offset,
         by_size: Option<Offset>,
         is_rewriting: bool,
         round: &Round,
@@ -158,10 +172,9 @@ impl Retention {
             replica.call_log(SegmentLog::delete_excluded_segments)?;
         }
 
-        let limit = replica.high_watermark();
         let by_time = replica.call_log(|log| self.start_for_time(log, limit, round));
         if let Some(start) = by_size.max(by_time.unwrap_or_default()) {
-            assert!(start <= limit, "an uncommitted entry would expire");
+            assert!(start <= limit, "an uncommitted or unsaved entry would expire");
             replica.trim(start)?;
         }
         by_time?;

@@ -1,7 +1,9 @@
 //! One turn of a replica: its time, whether it may wait for the disk, and what it has produced.
 
+use std::fmt;
 use std::time::Duration;
 
+use quorate_broker::replicas::LogPosition;
 use quorate_metadata::PartitionId;
 use quorate_types::{MonoTime, WallTime};
 
@@ -9,10 +11,32 @@ use crate::callers::StoreCaller;
 use crate::log::LogSync;
 use crate::messages::{Body, Peer, PeerMessage};
 use crate::requests::{StoreError, StoreResponse};
+use crate::user_state::StateRead;
 
 /// How often a replica with waiting requests runs. The broker's thread can advance a high
 /// watermark, and nothing else tells the replica of that.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A response, with the number of its request.
+pub(crate) type Response = (u64, Result<StoreResponse, StoreError>);
+
+/// A request that waits until the replica's state has reached a position.
+#[derive(Debug)]
+pub(crate) struct Query {
+    pub caller: StoreCaller,
+    pub position: LogPosition,
+    /// `None` for the writer of the entry before that position.
+    pub read: Option<StateRead>,
+}
+
+/// What a job does beside the replica, and under no lock.
+pub(crate) struct Work(pub Box<dyn FnOnce() + Send>);
+
+impl fmt::Debug for Work {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Work")
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct Round {
@@ -31,8 +55,10 @@ pub(crate) struct Round {
     pub is_backlogged: bool,
     is_in_job: bool,
 
-    /// Each response, with the number of its request.
-    pub responses: Vec<(u64, Result<StoreResponse, StoreError>)>,
+    pub responses: Vec<Response>,
+    /// The requests that the replica's state takes over in the same round.
+    pub queries: Vec<Query>,
+    pub work: Vec<Work>,
     /// Each message, with whether later messages may overtake it.
     pub messages: Vec<(Peer, PeerMessage, bool)>,
     /// The sync that is to run beside the replica.
@@ -60,6 +86,8 @@ impl Round {
             is_backlogged: false,
             is_in_job: false,
             responses: Vec::new(),
+            queries: Vec::new(),
+            work: Vec::new(),
             messages: Vec::new(),
             sync: None,
             needs_job: false,
@@ -92,6 +120,11 @@ impl Round {
     pub(crate) fn advances_write(&self) -> bool {
         let is_written = |(_, result): &(_, _)| matches!(result, Ok(StoreResponse::Written(_)));
         self.sync.is_some() || self.responses.iter().any(is_written)
+    }
+
+    /// Drops a value in a job, because that runs the user's code or frees a large file.
+    pub(crate) fn discard(&mut self, value: impl Send + 'static) {
+        self.work.push(Work(Box::new(move || drop(value))));
     }
 
     pub(crate) fn wake_at(&mut self, at: MonoTime) {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -14,13 +14,15 @@ use quorate_broker::replicas::{
 };
 use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_metadata::PartitionId;
-use quorate_storage::vfs::{DirEntry, Vfs};
+use quorate_storage::vfs::{DirEntry, OpenMode, Vfs};
 use quorate_types::{DirectoryId, DiskSpace};
 
 use crate::hosted::{HostedReplica, HostedReplicas};
 use crate::log::{LogFile, LogFiles, SegmentLog, parse_stray};
 use crate::replica::StoreReplica;
 use crate::round::Round;
+use crate::state::ReplicaState;
+use crate::user_state::StateConfig;
 use crate::watermarks::{WatermarkSlot, Watermarks};
 
 /// Kept files give way if less than one part in so many of a directory is free. That is before the
@@ -33,6 +35,9 @@ const MEASUREMENTS_PER_LISTING: u32 = 30;
 /// A round outside a job takes far less.
 const MAX_LOCK_WAIT: Duration = Duration::from_millis(10);
 
+/// An empty file with this name says that the logs of its directory have states.
+pub const STATES_MARKER: &str = "has-states";
+
 /// The [`ReplicaStorage`] of a store.
 #[derive(Debug)]
 pub struct StoreStorage {
@@ -40,6 +45,8 @@ pub struct StoreStorage {
     pub capacity: Option<u64>,
     /// A lower limit than the usual one on the size of segments.
     pub max_segment_bytes: u64,
+    /// Set this before the first call, and always or never for a directory.
+    pub states: Option<StateConfig>,
     vfs: Arc<dyn Vfs>,
     replicas: HostedReplicas,
     /// The files of the partitions whose logs are not open.
@@ -54,6 +61,7 @@ impl StoreStorage {
         StoreStorage {
             capacity: None,
             max_segment_bytes: u64::MAX,
+            states: None,
             vfs,
             replicas: HostedReplicas::default(),
             found: BTreeMap::new(),
@@ -87,16 +95,19 @@ impl StoreStorage {
     fn find_logs(&mut self, directory: &ReplicaDirectory) -> io::Result<()> {
         for DirEntry { name, .. } in self.vfs.list(directory.path())? {
             let parsed = LogFile::parse(&name);
-            if let Some(partition) = parsed.map(|(partition, _)| partition).or(parse_stray(&name)) {
+            if is_temporary(&name) {
+                // An interrupted mend or checkpoint has left a copy of data that would never
+                // expire.
+                self.vfs.remove(&directory.path().join(name))?;
+            } else if let Some(partition) =
+                parsed.map(|(partition, _)| partition).or(parse_stray(&name))
+            {
                 let mut files = self.take_files(partition, directory);
                 match parsed {
                     Some((_, file)) => files.existing.insert(file),
                     None => files.strays.insert(name),
                 };
                 self.put_files(directory, files);
-            } else if name.strip_suffix(".tmp").and_then(LogFile::parse).is_some() {
-                // An interrupted mend has left a copy of entries, which would never expire.
-                self.vfs.remove(&directory.path().join(name))?;
             }
         }
         Ok(())
@@ -147,8 +158,11 @@ impl StoreStorage {
             }
         })?;
 
-        let sizes = log.sizes();
-        let replica = StoreReplica::new(PartitionReplica::new(partition, directory, log));
+        let (sizes, turns) = (log.sizes().clone(), self.replicas.lock().turns.clone());
+        let replica = PartitionReplica::new(partition, directory, log);
+        let state =
+            self.states.as_ref().map(|it| ReplicaState::new(partition, &replica, it, turns));
+        let replica = StoreReplica::new(replica, state);
         let next_role = replica.next_role.clone();
         let replica = Arc::new(Mutex::new(replica));
         Ok(HostedReplica { replica, directory: directory.id(), sizes, followed: None, next_role })
@@ -160,10 +174,27 @@ impl StoreStorage {
         keeping.retain(|_, hosted| hosted.directory == directory.id() && hosted.other_bytes() > 0);
         for (partition, hosted) in keeping {
             if StoreLink(directory).replica(partition).has_min_isr {
-                hosted.sizes.must_free_room.store(true, Ordering::Relaxed);
+                hosted.sizes.must_free_room.store(true, Relaxed);
                 self.replicas.wake(Round::without_time(partition));
             }
         }
+    }
+
+    /// Takes the room for the largest next checkpoint from a directory's space. If nothing is left
+    /// then, the replicas write their checkpoints and trim.
+    fn reserve_for_checkpoint(&self, directory: &ReplicaDirectory, space: &mut DiskSpace) {
+        let registry = self.replicas.lock();
+        let here =
+            registry.replicas.iter().filter(|(_, hosted)| hosted.directory == directory.id());
+
+        let reserve = here.clone().map(|(_, hosted)| hosted.reserved_bytes()).max().unwrap_or(0);
+        let drafts: u64 = here.clone().map(|(_, hosted)| hosted.sizes.drafts.load(Relaxed)).sum();
+        space.available_bytes =
+            space.available_bytes.saturating_sub(reserve.saturating_sub(drafts));
+
+        let woken = Vec::from_iter(here.take_while(|_| space.is_out_of_space()).map(|(id, _)| *id));
+        drop(registry);
+        woken.into_iter().for_each(|id| self.replicas.wake(Round::without_time(id)));
     }
 
     fn used_bytes(&mut self, directory: &ReplicaDirectory) -> io::Result<u64> {
@@ -174,7 +205,7 @@ impl StoreStorage {
                 for entry in self.vfs.list(directory.path())?.iter().filter(|entry| !entry.is_dir) {
                     let is_open = LogFile::parse(&entry.name)
                         .is_some_and(|(id, _)| !self.found.contains_key(&(directory.id(), id)));
-                    if !is_open {
+                    if !is_open && !is_temporary(&entry.name) {
                         bytes += self.vfs.file_size(&directory.path().join(&entry.name))?;
                     }
                 }
@@ -185,9 +216,17 @@ impl StoreStorage {
 
         let registry = self.replicas.lock();
         let here = registry.replicas.values().filter(|hosted| hosted.directory == directory.id());
-        Ok(other_bytes.0
-            + here.map(|hosted| hosted.log_bytes() + hosted.other_bytes()).sum::<u64>())
+        let bytes = here.map(|hosted| {
+            let of_state = hosted.sizes.drafts.load(Relaxed) + hosted.sizes.scratch.load(Relaxed);
+            hosted.log_bytes() + hosted.other_bytes() + of_state
+        });
+        Ok(other_bytes.0 + bytes.sum::<u64>())
     }
+}
+
+fn is_temporary(name: &str) -> bool {
+    name.strip_suffix(".tmp")
+        .is_some_and(|rest| LogFile::parse(rest).or(LogFile::parse(name)).is_some())
 }
 
 /// The only replica of a partition would lead at once, and so cut a damaged log without consent.
@@ -218,6 +257,11 @@ impl ReplicaStorage for StoreStorage {
         directory: &ReplicaDirectory,
         assigned: &BTreeSet<PartitionId>,
     ) -> io::Result<Vec<PartitionId>> {
+        if let Some(states) = &self.states {
+            self.vfs.open(&directory.path().join(STATES_MARKER), OpenMode::Write)?;
+            states.factory.clear_scratch(directory.path())?;
+        }
+
         // A killed process may have left a removal or a rename that only the page cache knows.
         self.vfs.sync_dir(directory.path())?;
 
@@ -324,7 +368,7 @@ impl ReplicaStorage for StoreStorage {
         replicas: &[PartitionId],
     ) -> io::Result<Option<DirectoryUsage>> {
         let registry = self.replicas.lock();
-        let bytes = |id| registry.replicas.get(id).map_or(0, HostedReplica::log_bytes);
+        let bytes = |id| registry.replicas.get(id).map_or(0, HostedReplica::needed_bytes);
         let replica_bytes = replicas.iter().map(bytes).collect();
         drop(registry);
 
@@ -338,6 +382,9 @@ impl ReplicaStorage for StoreStorage {
                 self.other_bytes.remove(&directory.id());
             }
             space = Some(share);
+        }
+        if let Some(space) = space.as_mut().filter(|_| self.states.is_some()) {
+            self.reserve_for_checkpoint(directory, space);
         }
         if space.is_some_and(|space| space.available_bytes < space.total_bytes / RESERVE_DIVISOR) {
             self.free_room(directory);

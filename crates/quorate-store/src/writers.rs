@@ -46,10 +46,12 @@ pub fn encode_write(id: WriteId, now: WallTime, data: &[u8]) -> Bytes {
     bytes.into()
 }
 
-/// The user's bytes in an entry, or `None` if the entry is not a write. A new kind of entry needs
-/// new versions of the files and of the protocol, so that no older node meets it.
-pub(crate) fn user_data(entry: &[u8]) -> Option<&[u8]> {
-    entry.get(WRITE_HEADER_BYTES..).filter(|_| entry[0] == WRITE)
+/// The id, the stamp and the user's bytes in an entry, or `None` if the entry is not a write. A new
+/// kind of entry needs new versions of the files and of the protocol, so that no older node meets
+/// it.
+pub(crate) fn decode_write(entry: &Bytes) -> Option<(WriteId, WallTime, Bytes)> {
+    let write = get_write(&mut entry.strip_prefix(&[WRITE])?, Offset::ZERO).ok()?;
+    Some((write.id, write.appended_at, entry.slice(WRITE_HEADER_BYTES..)))
 }
 
 /// The leader's stamp in an entry, or `None` if the entry is not a write.
@@ -124,6 +126,10 @@ impl Writers {
 
     pub(crate) fn contains(&self, writer: Uuid) -> bool {
         self.last_writes.contains_key(&writer)
+    }
+
+    pub(crate) fn last_offset_of(&self, writer: Uuid) -> Option<Offset> {
+        Some(self.last_writes.get(&writer)?.offset)
     }
 
     pub(crate) fn last_write(&self) -> Option<(Offset, WallTime)> {

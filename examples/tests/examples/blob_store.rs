@@ -30,7 +30,7 @@ pub(crate) mod store;
 
 mod damage;
 mod full_disks;
-mod linearizability;
+pub(crate) mod linearizability;
 mod outages;
 mod retention;
 
@@ -349,7 +349,7 @@ impl Clients {
     }
 }
 
-async fn wait_until(what: &str, is_reached: impl Fn() -> bool) {
+pub(crate) async fn wait_until(what: &str, is_reached: impl Fn() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !is_reached() {
         assert!(Instant::now() < deadline, "not within {TIMEOUT:?}: {what}");

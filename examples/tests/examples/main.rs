@@ -11,6 +11,8 @@ mod custom_authorizer;
 mod custom_controller;
 mod diskless_broker;
 mod kill;
+#[cfg(feature = "blob-store")]
+mod ledger;
 #[cfg(feature = "service")]
 mod lock_service;
 #[cfg(feature = "simulator")]

@@ -43,7 +43,10 @@ impl Connection {
         Ok(Connection { requests, pending, next_correlation_id: AtomicU64::new(0) })
     }
 
-    /// No node stops during a load, so a closed connection is an error and is not opened again.
+    pub fn is_closed(&self) -> bool {
+        self.pending.lock().unwrap().is_none()
+    }
+
     pub async fn call(&self, request: Request) -> anyhow::Result<Response> {
         const CLOSED: &str = "a node has closed its connection";
         let correlation_id = self.next_correlation_id.fetch_add(1, Ordering::Relaxed);

@@ -2,15 +2,15 @@
 //! the partitions in turn.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use quorate::routing::{Retry, Route, Routes};
-use quorate::store::WriteIds;
-use quorate::types::Offset;
+use quorate::store::{Token, WriteIds};
+use quorate::types::{LeaderEpoch, Offset};
 use quorate_benches::duration_stats::DurationStats;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
@@ -41,15 +41,19 @@ pub struct Options {
     /// Writes one entry to the first partition, and reads that entry again and again
     #[arg(long)]
     read: bool,
+    /// Measures the time from each write's response until a consumer at this address has the entry
+    #[arg(long, conflicts_with = "read")]
+    consumer: Option<String>,
 }
 
 struct Load {
     routes: Routes,
     /// The connections by the addresses of their nodes.
-    connections: BTreeMap<String, Connection>,
+    connections: BTreeMap<String, Mutex<Arc<Connection>>>,
     /// Each partition's topic and index.
     partitions: Vec<(String, u64)>,
     data: Bytes,
+    consumer: Option<String>,
     max_requests: u64,
     started_requests: AtomicU64,
     attempts: AtomicU64,
@@ -59,7 +63,7 @@ struct Load {
 pub async fn run(controller: &str, options: Options) -> anyhow::Result<()> {
     let load = Arc::new(Load::connect(controller, &options).await?);
     let read_offset = match options.read {
-        true => Some(load.write(0, &mut WriteIds::new()).await?),
+        true => Some(load.write(0, &mut WriteIds::new()).await?.0),
         false => None,
     };
     load.attempts.store(0, Ordering::Relaxed);
@@ -107,13 +111,15 @@ impl Load {
 
         let mut connections = BTreeMap::new();
         for address in &options.nodes {
-            connections.insert(address.clone(), Connection::open(address).await?);
+            connections
+                .insert(address.clone(), Mutex::new(Arc::new(Connection::open(address).await?)));
         }
         Ok(Load {
             routes,
             connections,
             partitions,
             data: (0..options.bytes).map(|index| index as u8).collect(),
+            consumer: options.consumer.clone(),
             max_requests: options.requests.unwrap_or(u64::MAX),
             started_requests: AtomicU64::new(0),
             attempts: AtomicU64::new(0),
@@ -134,9 +140,11 @@ impl Load {
                 return Ok(latencies);
             }
 
-            let sent = Instant::now();
+            let mut sent = Instant::now();
             if let Some(offset) = read_offset {
                 self.read(offset).await?;
+            } else if let Some(address) = &self.consumer {
+                sent = self.consume(address, &mut ids).await?;
             } else {
                 self.write(number as usize % self.partitions.len(), &mut ids).await?;
             }
@@ -144,11 +152,38 @@ impl Load {
         }
     }
 
-    async fn write(&self, partition: usize, ids: &mut WriteIds) -> anyhow::Result<Offset> {
+    async fn write(
+        &self,
+        partition: usize,
+        ids: &mut WriteIds,
+    ) -> anyhow::Result<(Offset, LeaderEpoch)> {
         match self.call(partition, Operation::Write(ids.next_id(), self.data.clone())).await? {
-            Response::Written(offset) => Ok(offset),
+            Response::Written(offset, epoch) => Ok((offset, epoch)),
             _ => bail!("the response to a write has no offset"),
         }
+    }
+
+    /// Lets a consumer wait for one write on an otherwise idle partition. Returns when the write
+    /// was acknowledged.
+    async fn consume(&self, address: &str, ids: &mut WriteIds) -> anyhow::Result<Instant> {
+        let (offset, epoch) = self.write(0, ids).await?;
+        self.attempts.fetch_sub(1, Ordering::Relaxed);
+        let partition = self.routes.owner(&self.partitions[0].0, 0).await?.partition();
+        let operation = Operation::Next(Token { partition, offset, epoch });
+
+        let write = async {
+            // The pause varies, so that the writes fall between a node's timers in every way.
+            tokio::time::sleep(Duration::from_millis(20 + offset.0.cast_unsigned() % 13)).await;
+            self.write(0, ids).await.map(|_| Instant::now())
+        };
+        let connection = self.connection(address).await?;
+        let next = connection.call(Request { partition, operation });
+        let (acknowledged_at, response) = tokio::try_join!(write, next)?;
+        ensure!(
+            matches!(response, Response::Entry(data) if data == self.data),
+            "no entry has come"
+        );
+        Ok(acknowledged_at)
     }
 
     async fn read(&self, offset: Offset) -> anyhow::Result<()> {
@@ -166,7 +201,8 @@ impl Load {
             match self.send(route, operation.clone()).await {
                 Ok(Response::Failed { is_retriable: true, reason }) => Err(Retry::because(reason)),
                 Ok(Response::Failed { reason, .. }) => Ok(Err(anyhow!(reason))),
-                result => Ok(result),
+                Ok(response) => Ok(Ok(response)),
+                Err(error) => Err(Retry::because(error)),
             }
         };
         self.routes.call(topic, *index, attempt).await?
@@ -174,7 +210,17 @@ impl Load {
 
     async fn send(&self, route: Route, operation: Operation) -> anyhow::Result<Response> {
         self.attempts.fetch_add(1, Ordering::Relaxed);
-        let connection = self.connections.get(&route.address).context("--nodes lacks a leader")?;
+        let connection = self.connection(&route.address).await?;
         connection.call(Request { partition: route.partition(), operation }).await
+    }
+
+    /// Connects again if the node has restarted.
+    async fn connection(&self, address: &str) -> anyhow::Result<Arc<Connection>> {
+        let slot = self.connections.get(address).context("--nodes lacks a leader")?;
+        if slot.lock().unwrap().is_closed() {
+            let connection = Arc::new(Connection::open(address).await?);
+            *slot.lock().unwrap() = connection;
+        }
+        Ok(slot.lock().unwrap().clone())
     }
 }

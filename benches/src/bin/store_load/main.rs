@@ -7,6 +7,7 @@ mod connection;
 mod load;
 mod node;
 mod protocol;
+mod state;
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;

@@ -4,13 +4,14 @@ use std::fs;
 use std::path::PathBuf;
 
 use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
-use quorate::store::{Freshness, Store, StoreConfig};
+use quorate::store::{Entry, Freshness, States, Store, StoreConfig, StoreError, Token};
 use quorate::{BrokerSpec, ClientSecurity, NodeId};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use crate::protocol::{Operation, Request, Response, receive_frames, send_frames};
+use crate::state::{self, LastCommands};
 
 /// The subject of the certificate that all nodes share.
 const NODE_SUBJECT: &str = "CN=node";
@@ -29,6 +30,15 @@ pub struct Options {
     /// A PEM file with the authority of that certificate
     #[arg(long, requires = "key")]
     authority: Option<PathBuf>,
+    /// Gives each replica a state, which keeps so many bytes of its last commands
+    #[arg(long)]
+    state_bytes: Option<usize>,
+}
+
+#[derive(Clone)]
+enum Node {
+    Plain(Store),
+    WithStates(States<LastCommands>),
 }
 
 pub async fn run(controller: &str, options: Options) -> anyhow::Result<()> {
@@ -42,7 +52,15 @@ pub async fn run(controller: &str, options: Options) -> anyhow::Result<()> {
     }
 
     let listener = TcpListener::bind(&options.address).await?;
-    let (store, broker) = Store::start(spec, StoreConfig::new(&options.peers)?).await?;
+    let config = StoreConfig::new(&options.peers)?;
+    let (store, broker) = if let Some(bytes) = options.state_bytes {
+        state::MAX_BYTES.get_or_init(|| bytes);
+        States::start(spec, config)
+            .await
+            .map(|(states, broker)| (Node::WithStates(states), broker))?
+    } else {
+        Store::start(spec, config).await.map(|(store, broker)| (Node::Plain(store), broker))?
+    };
     let mut terminate = signal(SignalKind::terminate())?;
     println!("READY");
 
@@ -57,7 +75,7 @@ pub async fn run(controller: &str, options: Options) -> anyhow::Result<()> {
     Ok(broker.shutdown().await?)
 }
 
-async fn serve(store: Store, socket: TcpStream) -> std::io::Result<()> {
+async fn serve(store: Node, socket: TcpStream) -> std::io::Result<()> {
     socket.set_nodelay(true)?;
     let (reader, writer) = socket.into_split();
     let (responses, queue) = mpsc::unbounded_channel();
@@ -73,16 +91,31 @@ async fn serve(store: Store, socket: TcpStream) -> std::io::Result<()> {
     .await
 }
 
-async fn handle(store: &Store, Request { partition, operation }: Request) -> Response {
-    let result = match operation {
-        Operation::Write(id, data) => {
-            store.write(partition, id, data).await.map(|token| Response::Written(token.offset))
+async fn handle(node: &Node, Request { partition, operation }: Request) -> Response {
+    let written = |token: Token| Response::Written(token.offset, token.epoch);
+    let last = |mut entries: Vec<Entry>| {
+        Response::Entry(entries.pop().map(|entry| entry.data).unwrap_or_default())
+    };
+    let result: Result<_, StoreError> = match (node, operation) {
+        (Node::Plain(store), Operation::Write(id, data)) => {
+            store.write(partition, id, data).await.map(written)
         }
-        Operation::Read(offset) => {
-            let entries = store.entries(partition, Freshness::Latest, offset, 1).await;
-            entries.map(|mut entries| {
-                Response::Entry(entries.pop().map(|entry| entry.data).unwrap_or_default())
-            })
+        (Node::Plain(store), Operation::Read(offset)) => {
+            store.entries(partition, Freshness::Latest, offset, 1).await.map(last)
+        }
+        (Node::Plain(store), Operation::Next(token)) => {
+            store.next(partition, Some(token)).await.map(last)
+        }
+
+        (Node::WithStates(states), Operation::Write(id, data)) => {
+            states.submit(partition, id, data).await.map(|(token, _)| written(token))
+        }
+        (Node::WithStates(states), Operation::Read(_)) => {
+            let read = states.read(partition, Freshness::Latest, LastCommands::last);
+            read.await.map(|(_, command)| Response::Entry(command))
+        }
+        (Node::WithStates(states), Operation::Next(token)) => {
+            states.next(partition, Some(token)).await.map(last)
         }
     };
     result.unwrap_or_else(|error| Response::Failed {

@@ -8,8 +8,8 @@ use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate::metadata::PartitionId;
-use quorate::store::WriteId;
-use quorate::types::{Offset, TopicId, Uuid, WallTime};
+use quorate::store::{Token, WriteId};
+use quorate::types::{LeaderEpoch, Offset, TopicId, Uuid, WallTime};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -32,10 +32,12 @@ pub enum Operation {
     Write(WriteId, Bytes),
     /// Reads one entry with `Freshness::Latest`.
     Read(Offset),
+    /// Waits for the entry after a token.
+    Next(Token),
 }
 
 pub enum Response {
-    Written(Offset),
+    Written(Offset, LeaderEpoch),
     Entry(Bytes),
     Failed { is_retriable: bool, reason: String },
 }
@@ -56,6 +58,11 @@ impl Message for Request {
                 buffer.put_u8(1);
                 buffer.put_i64(offset.0);
             }
+            Operation::Next(token) => {
+                buffer.put_u8(2);
+                buffer.put_i64(token.offset.0);
+                buffer.put_i32(token.epoch.0);
+            }
         }
     }
 
@@ -68,7 +75,11 @@ impl Message for Request {
                 let time = WallTime(bytes.get_i64());
                 Operation::Write(WriteId { writer, sequence, time }, bytes)
             }
-            _ => Operation::Read(Offset(bytes.get_i64())),
+            1 => Operation::Read(Offset(bytes.get_i64())),
+            _ => {
+                let (offset, epoch) = (Offset(bytes.get_i64()), LeaderEpoch(bytes.get_i32()));
+                Operation::Next(Token { partition, offset, epoch })
+            }
         };
         Request { partition, operation }
     }
@@ -77,9 +88,10 @@ impl Message for Request {
 impl Message for Response {
     fn encode(&self, buffer: &mut BytesMut) {
         match self {
-            Response::Written(offset) => {
+            Response::Written(offset, epoch) => {
                 buffer.put_u8(0);
                 buffer.put_i64(offset.0);
+                buffer.put_i32(epoch.0);
             }
             Response::Entry(data) => {
                 buffer.put_u8(1);
@@ -95,7 +107,7 @@ impl Message for Response {
 
     fn decode(mut bytes: Bytes) -> Response {
         match bytes.get_u8() {
-            0 => Response::Written(Offset(bytes.get_i64())),
+            0 => Response::Written(Offset(bytes.get_i64()), LeaderEpoch(bytes.get_i32())),
             1 => Response::Entry(bytes),
             _ => {
                 let is_retriable = bytes.get_u8() == 1;

@@ -13,6 +13,17 @@ use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 /// The longest pause before a follower that has stalled its leader may try again.
 const MAX_STALL_PAUSE: Duration = Duration::from_mins(1);
 
+/// Whether a follower of a store could serve its state if it were elected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StateReadiness {
+    /// The state keeps up, or waiting would not help, or the store has no states.
+    Ready,
+    /// The state is being restored, or lags.
+    Cold,
+    /// The follower lacks the checkpoint that its trimmed log needs.
+    Incomplete,
+}
+
 /// The in-sync replicas (ISR) and the high watermark of a partition, as its leader sees them during
 /// one leader epoch. This type does no I/O and reads no clock.
 ///
@@ -65,6 +76,8 @@ const MAX_STALL_PAUSE: Duration = Duration::from_mins(1);
 ///     ISR keeps its minimum and two members without it.
 /// 12. That follower neither joins nor holds up the high watermark during a pause, which doubles
 ///     with each stall, up to a minute. The pause has no effect while the leader lacks followers.
+/// 13. A follower whose state is not running yet, or lags, is paused in the same way. A follower
+///     that cannot build its state is paused even if the leader lacks followers.
 ///
 /// # Proposals
 /// | Proposal | Next | When |
@@ -168,6 +181,8 @@ struct Follower {
     has_stalled: bool,
     /// Rule 12.
     pause: Backoff,
+    /// Rule 13.
+    readiness: StateReadiness,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -365,10 +380,16 @@ impl PartitionIsr {
             self.wait = None;
         }
 
-        // Rule 12.
+        // Rules 12 and 13.
         let needs_follower =
             self.is_below_min_isr() || self.wait.is_some_and(|wait| wait.needs_other_followers());
-        let is_paused = now < self.followers[index].pause.retry_at() && !needs_follower;
+        let is_paused = match self.followers[index].readiness {
+            StateReadiness::Ready => {
+                now < self.followers[index].pause.retry_at() && !needs_follower
+            }
+            StateReadiness::Cold => !needs_follower,
+            StateReadiness::Incomplete => true,
+        };
         self.followers[index].is_keeping_up &= !is_paused;
 
         // Rules 4, 5 and 8.
@@ -622,6 +643,12 @@ impl PartitionIsr {
         self.followers.iter().map(|follower| (follower.id, follower.log_end()))
     }
 
+    pub(super) fn set_readiness(&mut self, id: NodeId, readiness: StateReadiness) {
+        if let Some(follower) = self.followers.iter_mut().find(|follower| follower.id == id) {
+            follower.readiness = readiness;
+        }
+    }
+
     pub(super) fn is_out_of_space(&self, id: NodeId) -> bool {
         self.followers.iter().any(|follower| follower.id == id && follower.is_out_of_space)
     }
@@ -739,6 +766,7 @@ impl Follower {
             is_keeping_up: false,
             has_stalled: false,
             pause: Backoff::new(MAX_FOLLOWER_STALL, MAX_STALL_PAUSE),
+            readiness: StateReadiness::Ready,
         }
     }
 

@@ -261,6 +261,14 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         self.high_watermark = self.high_watermark.max(stored);
     }
 
+    /// Calls `skip`, which may reset the log to a committed position.
+    /// The replica must not lead.
+    pub(super) fn skip_entries(&mut self, skip: impl FnOnce(&mut L) -> io::Result<()>) {
+        let _ = self.call_log_or_fail(skip);
+        self.released_end = self.released_end.max(self.log.start().offset);
+        self.high_watermark = self.high_watermark.clamp(self.log.start().offset, self.log.end());
+    }
+
     /// Removes the entries from `end` on, which this replica has neither synced nor acknowledged.
     pub(super) fn drop_unsynced(&mut self, end: Offset) -> Result<(), ErrorCode> {
         assert!(self.log.synced_end() <= Some(end), "a synced entry is dropped");
@@ -416,6 +424,45 @@ impl<L: ReplicaLog> PartitionReplica<L> {
 }
 
 /// Applying and removing committed entries, in any role.
+///
+/// A checkpoint of your state replaces the trimmed entries, and a follower that is too far behind
+/// [installs](Self::install_snapshot) it as a snapshot. A checkpoint releases all earlier entries,
+/// so a queue must not have one. `examples/key_value_store.rs` is a whole program, and
+/// `quorate::store::States` does all this for you.
+///
+/// Always apply through [`read_unapplied`](Self::read_unapplied), because a forced election can
+/// remove entries that you have applied:
+///
+/// ```
+/// # use quorate_broker::replicas::{LogEntry, LogPosition, PartitionReplica, Unapplied};
+/// # #[derive(Clone)]
+/// # struct State { applied: LogPosition }
+/// # impl State { fn apply(&mut self, entry: &LogEntry) { self.applied = LogPosition::after(entry)
+/// } }
+/// # fn apply(replica: &mut PartitionReplica<Vec<LogEntry>>, mut state: State, checkpoint: State)
+/// #     -> Result<State, quorate_types::ErrorCode> {
+/// loop {
+///     match replica.read_unapplied(state.applied, 1 << 20)? {
+///         Unapplied::Entries(entries) if entries.is_empty() => return Ok(state),
+///         Unapplied::Entries(entries) => entries.iter().for_each(|entry| state.apply(entry)),
+///         Unapplied::Rebuild(_) => state = checkpoint.clone(),
+///     }
+/// }
+/// # }
+/// ```
+///
+/// Then store the state in [`save_checkpoint`](Self::save_checkpoint), and [`trim`](Self::trim).
+///
+/// # A state that changes in place
+/// For a database, the checkpoint is its last commit:
+///
+/// 1. Take the entries from `read_unapplied`, and release your lock on the replica. Slow commands
+///    would otherwise delay commits, and the changes of leader on the whole node.
+/// 2. Run the commands in an open transaction, which also stores their [`LogPosition`].
+/// 3. Commit inside `save_checkpoint`, and return that position from [`ReplicaLog::checkpoint`]. An
+///    earlier commit could put the database ahead of the synced log, or keep entries that an
+///    election has just removed.
+/// 4. Roll back if `save_checkpoint` refuses, or after [`Unapplied::Rebuild`].
 impl<L: ReplicaLog> PartitionReplica<L> {
     /// Reads about `max_bytes` of committed entries for a state that has applied the log up to
     /// `applied`, or demands that you rebuild that state. Call this method until it returns no

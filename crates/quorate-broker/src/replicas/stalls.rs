@@ -42,6 +42,8 @@ pub(super) enum Stall {
     Unanswered,
     /// The leader's own disk.
     Leader,
+    /// The leader's state has failed, and that of a follower has not. No wait finds this cause.
+    State,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -77,7 +79,7 @@ impl Wait {
         let limit = match cause {
             Stall::Followers => MAX_FOLLOWER_STALL.max(sync_time * MAX_SYNCS_PER_BATCH),
             Stall::Unanswered => MAX_UNANSWERED_TIME.max(sync_time * MAX_SYNCS_PER_BATCH),
-            Stall::Leader => MAX_LEADER_STALL,
+            Stall::Leader | Stall::State => MAX_LEADER_STALL,
         };
         (self.elapsed - since >= limit.max(since * QUEUE_FACTOR)).then_some(cause)
     }

@@ -4,11 +4,13 @@
 use std::io;
 use std::time::Duration;
 
+pub use quorate_protocol::extensions::StateProblem;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Offset};
 
 pub use super::agreed_clock::AgreedClock;
 pub use super::hang_detector::{StoreWork, WatchedWork};
 pub use super::log_reporter::LogDescription;
+pub use super::partition_isr::StateReadiness;
 pub use super::store_link::{ReplicaMetadata, StoreLink};
 use super::{
     AssignedReplica, FetchedData, LogEntry, LogPosition, PartitionReplica, PendingReplicaFetch,
@@ -29,6 +31,8 @@ pub trait ReplicaAccess<L> {
     fn describe_log(&self) -> LogDescription;
     /// Takes a high watermark that the log has stored.
     fn restore_high_watermark(&mut self, stored: Offset);
+    /// Lets the log continue at another committed position.
+    fn skip_entries(&mut self, skip: impl FnOnce(&mut L) -> io::Result<()>);
     /// Acts on whoever holds up a leader. Returns whether to call again within half a second.
     fn handle_stalls(&self, now: MonoTime, sync_time: Duration, read_time: Duration) -> bool;
     /// Removes entries that a replica which does not lead has never synced.
@@ -72,6 +76,10 @@ impl<L: ReplicaLog> ReplicaAccess<L> for PartitionReplica<L> {
 
     fn restore_high_watermark(&mut self, stored: Offset) {
         self.restore_high_watermark(stored);
+    }
+
+    fn skip_entries(&mut self, skip: impl FnOnce(&mut L) -> io::Result<()>) {
+        self.skip_entries(skip);
     }
 
     fn handle_stalls(&self, now: MonoTime, sync_time: Duration, read_time: Duration) -> bool {
@@ -138,6 +146,16 @@ pub fn follower_ends(isr: &SharedIsr) -> Vec<(NodeId, Option<Offset>)> {
 /// Whether the metadata says that a follower's directory stores no entries.
 pub fn is_out_of_space(isr: &SharedIsr, follower: NodeId) -> bool {
     isr.update(|isr| isr.is_out_of_space(follower))
+}
+
+/// Takes what a follower says of its state. Call this function before each of its fetches counts.
+pub fn set_readiness(isr: &SharedIsr, follower: NodeId, readiness: StateReadiness) {
+    isr.update(|isr| isr.set_readiness(follower, readiness));
+}
+
+/// Whether a node is in the ISR that the controller has committed.
+pub fn is_member(isr: &SharedIsr, node: NodeId) -> bool {
+    isr.update(|isr| isr.members().contains(&node))
 }
 
 /// Whether the leader leads with its minimum ISR, whether or not its directory has room.

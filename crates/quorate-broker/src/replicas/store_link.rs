@@ -7,12 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_metadata::__private::watermarks::{has_watermarks, stored_generations};
 use quorate_metadata::{MetadataImage, PartitionId};
-use quorate_protocol::extensions::{DamagedEntry, DirectoryGeneration, StoreReport};
+use quorate_protocol::extensions::{
+    DamagedEntry, DirectoryGeneration, StateProblem, StateReport, StoreReport,
+};
 use quorate_types::{DirectoryId, LeaderEpoch, NodeId, Offset};
 
 use super::agreed_clock::AgreedClock;
 use super::hang_detector::StoreWork;
 use super::notifications::Notification;
+use super::stalls::Stall;
 use super::{ReplicaDirectory, ReplicaStorageConfig};
 use crate::clean_shutdown::ClosedReplicas;
 
@@ -23,6 +26,7 @@ pub(super) struct SharedWithStore {
     pub closed: ClosedReplicas,
     generation: Option<i64>,
     damaged: BTreeMap<PartitionId, Offset>,
+    states: BTreeMap<PartitionId, StateProblem>,
     crashed: BTreeSet<PartitionId>,
     /// All directories have the same two.
     pub work: StoreWork,
@@ -110,6 +114,25 @@ impl StoreLink<'_> {
         };
     }
 
+    /// Reports what is wrong with a replica's state, or that nothing is any more.
+    pub fn report_state(self, id: PartitionId, problem: Option<StateProblem>) {
+        let states = &mut self.0.shared_with_store().states;
+        match problem {
+            Some(problem) => states.insert(id, problem),
+            None => states.remove(&id),
+        };
+    }
+
+    /// Offers the leadership of a partition whose state has failed only on this node.
+    pub fn hand_over(self, id: PartitionId) {
+        self.0.notify(Notification::Stalled(id, Stall::State));
+    }
+
+    /// The bytes that the directory could take at its last measurement.
+    pub fn room(self) -> u64 {
+        self.0.budget().room()
+    }
+
     /// Reports whether a log has been through a crash since it was last in sync.
     pub fn report_crashed(self, id: PartitionId, has_crashed: bool) {
         let crashed = &mut self.0.shared_with_store().crashed;
@@ -148,6 +171,18 @@ pub(super) fn store_report<'a>(
             generation,
             ..Default::default()
         }));
+
+        // A node that restores many states must still name those that have failed.
+        let is_slow = |problem: &StateProblem| {
+            matches!(problem, StateProblem::Restoring | StateProblem::Lagging)
+        };
+        let states = [false, true].into_iter().flat_map(|wants_slow| {
+            shared.states.iter().filter(move |(_, problem)| is_slow(problem) == wants_slow)
+        });
+        let states = states.take(StoreReport::MAX_ITEMS - report.states.len());
+        report
+            .states
+            .extend(states.map(|(id, problem)| StateReport::new(id.topic.0, id.index, *problem)));
 
         let room = StoreReport::MAX_ITEMS - report.damaged.len();
         report.damaged.extend(shared.damaged.iter().take(room).map(|(id, offset)| DamagedEntry {

@@ -124,5 +124,6 @@ impl StoreMonitor {
         let own = self.own_stall.as_ref().filter(|(_, sick)| now < sick.retry_at());
         report.is_unanswered = own.is_some_and(|(stall, _)| *stall == Stall::Unanswered);
         report.is_slow = own.is_some_and(|(stall, _)| *stall == Stall::Leader);
+        report.has_failed_state = own.is_some_and(|(stall, _)| *stall == Stall::State);
     }
 }

@@ -85,6 +85,10 @@ impl WriteBudget {
         self.last.as_ref().is_some_and(|grant| grant.space.is_out_of_space())
     }
 
+    pub(super) fn room(&self) -> u64 {
+        self.last.as_ref().map_or(u64::MAX, |grant| grant.budget(Append::Entries))
+    }
+
     /// Returns whether the append may be made, and then counts its bytes.
     pub(super) fn admit(&mut self, append: Append, bytes: u64) -> bool {
         let count = |by_broker: u64| {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use quorate_metadata::__private::store_settings::are_stores;
 use quorate_metadata::__private::watermarks::has_watermarks;
 use quorate_metadata::{MetadataImage, PartitionId};
-use quorate_protocol::extensions::{ClockError, StoreReport};
+use quorate_protocol::extensions::{ClockError, StateProblem, StoreReport};
 use quorate_protocol::records::MetadataRecord;
 use quorate_types::{MonoTime, NodeId, Offset, TopicId, WallTime};
 
@@ -22,6 +22,8 @@ pub enum Sickness {
     /// The node has offered its leaderships, because its syncs take much longer than its
     /// followers'.
     SlowLeader,
+    /// The node has offered a leadership, because that partition's state has failed only there.
+    FailedState,
     /// The clocks of most nodes contradict the node's clock.
     WrongClock {
         /// How far the clock is ahead, or behind if the value is negative.
@@ -40,6 +42,7 @@ pub(crate) struct ReportedStore {
     pub stored_at: Option<MonoTime>,
     /// The entries that the node cannot read, and that no running replica can supply.
     pub damaged: BTreeMap<PartitionId, Offset>,
+    pub states: Vec<(PartitionId, StateProblem)>,
     /// Whether none of the node's logs has been through a crash since it was last in sync.
     pub is_intact: bool,
     /// Why the node should not lead.
@@ -79,15 +82,21 @@ impl ReportedStores {
             let id = PartitionId::new(TopicId(entry.topic_id), entry.index);
             image.topics().partition(id)?.has_replica(node).then_some((id, Offset(entry.offset)))
         });
+        let states = report.states.iter().take(StoreReport::MAX_ITEMS).filter_map(|state| {
+            let id = PartitionId::new(TopicId(state.topic_id), state.index);
+            image.topics().partition(id)?.has_replica(node).then_some((id, state.problem()?))
+        });
         let followers = report.stalled_followers.iter().take(StoreReport::MAX_ITEMS);
         let slow = report.is_slow.then_some(Sickness::SlowLeader);
+        let unanswered = report.is_unanswered.then_some(Sickness::UnansweredLeader);
 
         let store = self.0.entry(node).or_default();
         *store = ReportedStore {
             stored_at: store.stored_at,
             damaged: damaged.collect(),
+            states: states.collect(),
             is_intact: report.is_intact,
-            stall: slow.or(report.is_unanswered.then_some(Sickness::UnansweredLeader)),
+            stall: slow.or(unanswered).or(report.has_failed_state.then_some(Sickness::FailedState)),
             stalled_followers: followers.copied().map(NodeId).collect(),
             clock_origin,
             clock_error,

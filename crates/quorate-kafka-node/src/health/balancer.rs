@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 use quorate_controller::heartbeat::Sickness;
 use quorate_controller::{BalancerStatus, DiskStatus, RepairStatus, WaitReason};
 use quorate_metadata::MetadataImage;
+use quorate_metadata::PartitionId;
 use quorate_metadata::balancing::{
     BrokerMark, DISK_RESERVE_CONFIG, PAUSED_CONFIG, REBALANCE_CONFIG, REPLACE_AFTER_CONFIG,
 };
+use quorate_protocol::extensions::StateProblem;
 use quorate_types::{DiskSpace, NodeId};
 
 use super::{MAX_EXAMPLES, Problem, ProblemKind, format_count, format_duration};
@@ -71,6 +73,14 @@ pub fn balancer_problems(
             ..Problem::new(ProblemKind::DamagedEntry, nodes.first().copied(), summary)
         });
     }
+    let mut states = Vec::from_iter(status.state_problems.iter().map(|&(node, id, problem)| {
+        let topic = image.topics().by_id(id.topic).filter(|_| shows_names);
+        let detail = topic.map(|topic| format!("its topic is {}", topic.name()));
+        Problem { detail, ..state_problem(node, id, problem) }
+    }));
+    states.sort_by_key(|problem| !problem.kind.is_critical());
+    problems.extend(states.into_iter().take(MAX_EXAMPLES));
+
     for id in BTreeSet::from_iter(image.brokers_out_of_space()).into_iter().take(MAX_EXAMPLES) {
         let summary = format!(
             "Broker {id} is out of space, so it stores no entries; delete a topic, lower a retention, or remove other files"
@@ -84,6 +94,34 @@ pub fn balancer_problems(
     problems
 }
 
+fn state_problem(node: NodeId, id: PartitionId, problem: StateProblem) -> Problem {
+    use ProblemKind::{FailedState, SlowState};
+    let (kind, finding) = match problem {
+        StateProblem::Failed(Some(offset)) => (
+            FailedState,
+            format!(
+                "has failed at offset {offset}; the node's log has the error, so correct its program or its machine"
+            ),
+        ),
+        StateProblem::Failed(None) => {
+            (FailedState, "cannot be restored; the node's log has the error".to_owned())
+        }
+        StateProblem::Hung(offset) => {
+            let place =
+                offset.map_or("in its restore".into(), |at| format!("at or after offset {at}"));
+            (FailedState, format!("hangs {place}; correct the program, or restart the node"))
+        }
+        StateProblem::Restoring => (SlowState, "is being restored or copied".to_owned()),
+        StateProblem::FailedCheckpoint => (
+            SlowState,
+            "writes no checkpoint, so its log grows; the node's log has the error".to_owned(),
+        ),
+        _ => (SlowState, "is more than five seconds behind the commits".to_owned()),
+    };
+    let summary = format!("The state of the partition {id} on broker {node} {finding}");
+    Problem::new(kind, Some(node), summary)
+}
+
 fn sick_node_problem(id: NodeId, sickness: Sickness) -> Problem {
     let summary = match sickness {
         Sickness::UnansweredLeader => format!(
@@ -93,6 +131,10 @@ fn sick_node_problem(id: NodeId, sickness: Sickness) -> Problem {
         Sickness::SlowLeader => format!(
             "The syncs of broker {id} take far longer than those of its followers, so it hands its \
              partitions over; check its disks"
+        ),
+        Sickness::FailedState => format!(
+            "Broker {id} has handed a partition over, because its state has failed only there; the \
+             node's log has the error"
         ),
         Sickness::WrongClock { ahead_ms } => {
             let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };

@@ -120,6 +120,10 @@ problem_kinds! {
     SickNode = "sickNode",
     /// The clocks of most nodes of a store contradict a node's clock.
     WrongClock = "wrongClock",
+    /// The state of a replica has failed or hangs.
+    FailedState = "failedState",
+    /// The state of a replica is being restored, lags, or writes no checkpoint.
+    SlowState = "slowState",
 }
 
 impl ProblemKind {
@@ -137,6 +141,7 @@ impl ProblemKind {
                 | OutOfSpace
                 | HungStorage
                 | DamagedEntry
+                | FailedState
                 | OfflinePartitions
                 | PartitionsBelowMinIsr
                 | UnownedShards

@@ -86,7 +86,9 @@ pub use snapshot::{
     EpochStartData, OffsetAndEpochData, RecoveryPointData, ReplacedLogData, SnapshotEpochs,
     SnapshotRecoveries,
 };
-pub use store_report::{ClockError, DamagedEntry, DirectoryGeneration, HandOver, StoreReport};
+pub use store_report::{
+    ClockError, DamagedEntry, DirectoryGeneration, HandOver, StateProblem, StateReport, StoreReport,
+};
 
 use crate::codec::{Message, RawTaggedField, Reader, UnknownTags};
 

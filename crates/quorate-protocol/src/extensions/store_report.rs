@@ -1,6 +1,6 @@
 //! What the nodes of a store tell the controller about their disks, their peers and their clocks.
 
-use quorate_types::Uuid;
+use quorate_types::{Offset, Uuid};
 
 use super::Extension;
 use crate::codec::{Fields, Message, UnknownTags};
@@ -31,6 +31,12 @@ pub struct StoreReport {
     /// The node's clock, in milliseconds since 1970, or 0 if it has not been read yet.
     #[field(tag = 5)]
     pub clock_ms: i64,
+    /// The first few replicas whose states have a problem.
+    #[field(tag = 6)]
+    pub states: Vec<StateReport>,
+    /// Whether this node has lately led a partition whose state has failed only here.
+    #[field(tag = 7)]
+    pub has_failed_state: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }
@@ -108,4 +114,63 @@ pub struct DamagedEntry {
     pub offset: i64,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
+}
+
+/// What is wrong with the state of a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StateProblem {
+    /// The command at this offset has failed, or else the restore.
+    Failed(Option<Offset>),
+    /// The state makes no progress at or after this offset, or else in its restore.
+    Hung(Option<Offset>),
+    /// There has been no state for several seconds.
+    Restoring,
+    /// The state is several seconds behind the commits.
+    Lagging,
+    /// The last attempt to write a checkpoint has failed.
+    FailedCheckpoint,
+}
+
+/// A [`StateProblem`] of one replica.
+#[derive(Debug, Clone, PartialEq, Eq, Fields)]
+pub struct StateReport {
+    /// The partition's topic.
+    pub topic_id: Uuid,
+    /// The partition's index.
+    pub index: i32,
+    /// The number of the variant, from 1 on.
+    pub kind: i8,
+    /// The offset of the variant, or -1.
+    pub offset: i64,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl StateReport {
+    /// Encodes a problem.
+    pub fn new(topic_id: Uuid, index: i32, problem: StateProblem) -> StateReport {
+        let (kind, offset) = match problem {
+            StateProblem::Failed(offset) => (1, offset),
+            StateProblem::Hung(offset) => (2, offset),
+            StateProblem::Restoring => (3, None),
+            StateProblem::Lagging => (4, None),
+            StateProblem::FailedCheckpoint => (5, None),
+        };
+        let offset = offset.map_or(-1, |offset| offset.0);
+        StateReport { topic_id, index, kind, offset, ..Default::default() }
+    }
+
+    /// The problem, unless only a later release knows it.
+    pub fn problem(&self) -> Option<StateProblem> {
+        let offset = (self.offset >= 0).then_some(Offset(self.offset));
+        match self.kind {
+            1 => Some(StateProblem::Failed(offset)),
+            2 => Some(StateProblem::Hung(offset)),
+            3 => Some(StateProblem::Restoring),
+            4 => Some(StateProblem::Lagging),
+            5 => Some(StateProblem::FailedCheckpoint),
+            _ => None,
+        }
+    }
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_broker::replicas::{LogEntry, LogPosition, ReplicaLog};
+use quorate_store::Token;
 use quorate_types::{LeaderEpoch, Offset};
 
 /// The entries of one partition, including those that were truncated later.
@@ -48,6 +49,31 @@ impl EntryArchive {
     pub(super) fn get(&self, epoch: LeaderEpoch, offset: Offset) -> Option<&LogEntry> {
         let (_, entries) = self.epochs.get(&epoch)?;
         entries.get(entries.binary_search_by_key(&offset, |entry| entry.offset).ok()?)
+    }
+
+    /// The position of a log before that entry.
+    pub(super) fn position_before(
+        &self,
+        epoch: LeaderEpoch,
+        offset: Offset,
+    ) -> Option<LogPosition> {
+        let (start, _) = self.epochs.get(&epoch)?;
+        Some(if offset > start.offset {
+            LogPosition { offset, last_epoch: Some(epoch) }
+        } else {
+            *start
+        })
+    }
+
+    /// Whether a log with the entry of `last` also has that of `token`, and not after it.
+    pub(super) fn precedes(&self, token: Token, last: Token) -> bool {
+        let mut position = LogPosition { offset: last.offset + 1, last_epoch: Some(last.epoch) };
+        while position.last_epoch > Some(token.epoch)
+            && let Some((start, _)) = position.last_epoch.and_then(|epoch| self.epochs.get(&epoch))
+        {
+            position = *start;
+        }
+        position.last_epoch == Some(token.epoch) && token.offset < position.offset
     }
 
     /// The entries of `log`, together with those that it was allowed to remove.

@@ -69,6 +69,9 @@
 //! - Each request gets exactly one response, and each replica serves reads after the faults.
 //! - A damaged replica is rebuilt without a restart when another replica leads.
 //!
+//! With [states](crate::RunOptions::has_states), the replicas also write and copy checkpoints, and
+//! their states fail or are slow. Each reply and each read must then equal a replay of the log.
+//!
 //! A run with the default settings ends with an outage in which bits flip, bytes become unreadable,
 //! files are cut or deleted, disks are restored, or a machine stays dead. Each entry keeps a good
 //! copy. So no write may be lost, no election may raise an alarm, and the partitions must return

@@ -303,9 +303,12 @@ impl<R: Replication> DataSimulation<R> {
                 .chain(&partition.elr)
                 .filter(|node| !partition.is_presumed_empty(**node));
 
-            // A witness that has crashed needs a second log that is not suspect.
-            let is_trusted =
-                |node: &&NodeId| !is_dead(node) && !partition.is_presumed_empty(**node);
+            // A witness that has crashed needs a second log that is not suspect, as a copy is.
+            let is_trusted = |node: &&NodeId| {
+                !is_dead(node)
+                    && !partition.is_presumed_empty(**node)
+                    && !partition.is_unfinished_copy(**node)
+            };
             let lacks_second_log = self.invariants.has_watermarks
                 && self.invariants.settings.min_isr > 1
                 && partition.replicas.len() > 2

@@ -319,6 +319,7 @@ impl<R: Replication> Workload for DataSimulation<R> {
         self.inject_manager_fault();
         if let Some(this) = self.as_store() {
             this.damage_replica_at_random();
+            this.fail_state_at_random();
         }
         if self.has_repair {
             self.inject_repair_event()?;
@@ -352,6 +353,7 @@ impl<R: Replication> DataSimulation<R> {
         self.wait_until("all replicas are in sync after the faults", Self::is_in_sync)?;
         self.check_all_logs()?;
         self.if_store(DataSimulation::wait_until_readable)?;
+        self.if_store(DataSimulation::wait_for_states)?;
         self.check_all_states()
     }
 

@@ -33,7 +33,7 @@ impl<R: Replication> DataSimulation<R> {
         let Some(high_watermark) = self.check_state(broker, id)? else {
             return Ok(());
         };
-        if !self.nodes.rng.one_in(self.faults.trim_one_in) {
+        if !self.nodes.rng.one_in(self.faults.trim_one_in) || self.store.has_states() {
             return Ok(());
         }
 

@@ -44,6 +44,8 @@ pub struct RunOptions {
     /// drained, and the controller moves their replicas; off by default. Half of these runs also
     /// choose the number of replicas and forced elections, which can lose writes.
     pub has_repair: bool,
+    /// With `quorate::store`: whether each replica has a state; off by default.
+    pub has_states: bool,
 
     /// With shards: whether the run ends with the liveness phase, in which faults last and no
     /// operator helps; off by default. The phase takes about two and a half minutes of virtual
@@ -79,6 +81,7 @@ impl Default for RunOptions {
             broker_count: None,
             has_unsafe_settings: false,
             has_repair: false,
+            has_states: false,
             has_liveness_phase: false,
             has_common_cause_phase: false,
             has_slowness_phase: false,

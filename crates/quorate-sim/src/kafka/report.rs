@@ -80,6 +80,7 @@ impl<S> RunReport<S> {
             options.has_operator_errors.then(|| "--operator-errors".to_owned()),
             options.has_unsafe_settings.then(|| "--unsafe-settings".to_owned()),
             options.has_repair.then(|| "--repair".to_owned()),
+            options.has_states.then(|| "--states".to_owned()),
             options.has_liveness_phase.then(|| "--liveness".to_owned()),
             options.has_common_cause_phase.then(|| "--common-cause".to_owned()),
             options.has_slowness_phase.then(|| "--slowness".to_owned()),

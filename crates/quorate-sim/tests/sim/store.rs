@@ -11,12 +11,13 @@ fn options(steps: u32) -> RunOptions {
     options
 }
 
-/// Every second pair of seeds has unsafe settings.
+/// Every second pair of seeds has unsafe settings, and every second seed has states.
 fn check_histories(seeds: RangeInclusive<u64>, has_repair: bool) -> Vec<DataStats> {
     let check = |seed| {
         let mut options = options(10);
         options.has_unsafe_settings = seed % 4 >= 2;
         options.has_repair = has_repair;
+        options.has_states = seed % 2 == 0;
         let report = run_store(seed, options);
         assert!(report.violation.is_none(), "{report}");
         report.stats

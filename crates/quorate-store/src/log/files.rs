@@ -6,6 +6,8 @@
 //! | `3-7.range` | nothing; the name says that the log consists of the segments 3 to 7 |
 //! | `3.header` | a copy of the first segment's header, which nothing else could rebuild in a trimmed log |
 //! | `summary` | the header that the next segment would have had at the last clean stop |
+//! | `checkpoint` | the [checkpoint](super::checkpoint) of the replica's state |
+//! | `checkpoint.9.tmp` | a checkpoint that is being written or copied |
 //! | `damaged` | nothing; a release without watermarks has found damage, which is no torn write |
 //! | `salvage` | nothing; an operator creates it to keep the readable prefix of a damaged log |
 //! | `7-1.cut.stray` | bytes that were cut from segment 7, and are [kept](super::kept) for a while |
@@ -43,6 +45,8 @@ pub(crate) enum LogFile {
     Summary,
     Damaged,
     Salvage,
+    Checkpoint,
+    Draft(u64),
     /// The segment, and a number that makes the name unique.
     Kept(u64, u64),
 }
@@ -66,6 +70,8 @@ impl LogFile {
                 let (segment, count) = numbers.split_once('-')?;
                 LogFile::Kept(number(segment)?, number(count)?)
             }
+            Some(("checkpoint", rest)) => LogFile::Draft(number(rest.strip_suffix(".tmp")?)?),
+            None if suffix == "checkpoint" => LogFile::Checkpoint,
             None if suffix == "summary" => LogFile::Summary,
             None if suffix == "damaged" => LogFile::Damaged,
             None if suffix == "salvage" => LogFile::Salvage,
@@ -82,6 +88,8 @@ impl LogFile {
             LogFile::Summary => format!("{partition}.summary"),
             LogFile::Damaged => format!("{partition}.damaged"),
             LogFile::Salvage => format!("{partition}.salvage"),
+            LogFile::Checkpoint => format!("{partition}.checkpoint"),
+            LogFile::Draft(number) => format!("{partition}.checkpoint.{number}.tmp"),
             LogFile::Kept(segment, count) => format!("{partition}.{segment}-{count}.cut.stray"),
         }
     }
@@ -95,8 +103,10 @@ pub(crate) fn parse_stray(name: &str) -> Option<PartitionId> {
 
 /// Whether a store writes files with this name.
 pub fn is_log_file(name: &str) -> bool {
+    let is_draft = LogFile::parse(name).is_some();
     let name = name.trim_suffix(".tmp");
-    LogFile::parse(name).is_some()
+    is_draft
+        || LogFile::parse(name).is_some()
         || name.ends_with(".stray")
         || watermarks::FILE_NAMES.contains(&name)
 }
@@ -308,9 +318,9 @@ impl LogFiles {
         names.find(|name| !self.existing.contains(name)).expect("a set is finite")
     }
 
-    /// Takes a whole segment out of the log.
-    pub(super) fn keep_segment(&mut self, number: u64) -> io::Result<()> {
-        let name = LogFile::Segment(number);
+    /// Takes a whole segment or the checkpoint out of the log.
+    pub(super) fn keep(&mut self, name: LogFile) -> io::Result<()> {
+        let number = if let LogFile::Segment(number) = name { number } else { 0 };
         if !self.vfs.exists(&self.path(name)) {
             return self.remove(name);
         }
@@ -394,7 +404,12 @@ impl LogFiles {
         }
         for file in self.existing.clone() {
             match file {
-                LogFile::Segment(_) | LogFile::Range(..) | LogFile::Kept(..) if keeps_bytes => {
+                LogFile::Segment(_)
+                | LogFile::Range(..)
+                | LogFile::Checkpoint
+                | LogFile::Kept(..)
+                    if keeps_bytes =>
+                {
                     self.quarantine(file)?
                 }
                 _ => self.remove(file)?,

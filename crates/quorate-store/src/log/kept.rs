@@ -83,7 +83,7 @@ impl SegmentLog {
 
         for file in self.files.existing.clone() {
             match file {
-                LogFile::Segment(number) => self.files.keep_segment(number)?,
+                LogFile::Segment(_) | LogFile::Checkpoint => self.files.keep(file)?,
                 LogFile::Kept(..) => {}
                 _ => self.files.remove(file)?,
             }

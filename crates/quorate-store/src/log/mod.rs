@@ -11,8 +11,10 @@
 //! 6. The [watermark](crate::watermarks) is durably lowered before any entry below it is cut.
 //!
 //! A file is open only during a read, or while it has unsynced bytes. [`recovery`] opens a log,
-//! [`mending`] repairs it, and [`trimming`] chooses its segments.
+//! [`mending`] repairs it, and [`trimming`] chooses its segments. A [`checkpoint`] may lie beside
+//! it.
 
+mod checkpoint;
 mod files;
 mod kept;
 mod mending;
@@ -33,6 +35,7 @@ use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_storage::vfs::OpenMode;
 use quorate_types::{LeaderEpoch, Offset};
 
+pub(crate) use self::checkpoint::{Checkpoint, CheckpointFile, CheckpointFiles, Draft};
 pub use self::files::is_log_file;
 pub(crate) use self::files::{LogFile, LogFiles, parse_stray};
 pub(crate) use self::mending::Supply;
@@ -60,6 +63,12 @@ pub(crate) struct LogSizes {
     pub segments: AtomicU64,
     /// The bytes that were cut and are kept, or wait to be mended.
     pub other: AtomicU64,
+    /// The bytes of the checkpoint, of unfinished ones, and of the state's own files.
+    pub checkpoint: AtomicU64,
+    pub drafts: AtomicU64,
+    pub scratch: AtomicU64,
+    /// How large the next checkpoint may become.
+    pub reserve: AtomicU64,
     /// A measurement sets this if the directory needs the room of the kept files.
     pub must_free_room: AtomicBool,
 }
@@ -79,6 +88,9 @@ pub struct SegmentLog {
     sizes: Arc<LogSizes>,
     limits: SegmentLimits,
     cut_count: u64,
+    checkpoint: Option<Checkpoint>,
+    /// The checkpoint that the scrub reads, and the position of its next piece.
+    checkpoint_scrub: Option<(Checkpoint, u64)>,
     /// Whether the last read, append or sync has failed because the process lacks a descriptor.
     lacks_descriptor: Cell<bool>,
 
@@ -107,8 +119,8 @@ impl SegmentLog {
         self.appended_bytes
     }
 
-    pub(crate) fn sizes(&self) -> Arc<LogSizes> {
-        self.sizes.clone()
+    pub(crate) fn sizes(&self) -> &Arc<LogSizes> {
+        &self.sizes
     }
 
     /// Remembers whether an operation has lacked a descriptor, which its error code cannot say.
@@ -382,7 +394,7 @@ impl SegmentLog {
 
         self.files.sync_directory()?;
         excluded.into_iter().try_for_each(|number| match keeps_bytes {
-            true => self.files.keep_segment(number),
+            true => self.files.keep(LogFile::Segment(number)),
             false => self.files.remove(LogFile::Segment(number)),
         })
     }

@@ -51,6 +51,8 @@ impl SegmentLog {
             sizes: Default::default(),
             limits: SegmentLimits { bytes: u64::MAX, span: None },
             cut_count: 0,
+            checkpoint: None,
+            checkpoint_scrub: None,
             lacks_descriptor: Default::default(),
             unsynced: None,
             recent: VecDeque::new(),
@@ -68,6 +70,7 @@ impl SegmentLog {
         } else {
             log.restore_range().and_then(|()| log.load(None))
         };
+        let result = result.and_then(|()| log.load_checkpoint());
         files.clone_from(&log.files);
         result.map(|()| log)
     }
@@ -233,7 +236,7 @@ impl SegmentLog {
         self.note_kept_files(kept_until);
         for number in self.files.segment_numbers() {
             if number > self.tail.number {
-                self.files.keep_segment(number)?;
+                self.files.keep(LogFile::Segment(number))?;
             }
         }
         if self.files.range().is_some() {
@@ -268,7 +271,7 @@ impl SegmentLog {
             && catch_damage(Scan::new(&self.files, first))?.is_err()
         {
             self.note_kept_files(LogPosition::default());
-            self.files.keep_segment(numbers.remove(0))?;
+            self.files.keep(LogFile::Segment(numbers.remove(0)))?;
         }
 
         let [first, last] = [numbers.first(), numbers.last()].map(|it| it.copied().unwrap_or(0));

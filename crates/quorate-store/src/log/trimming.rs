@@ -113,6 +113,20 @@ impl SegmentLog {
         start
     }
 
+    /// About the size of the entries from an offset on.
+    pub(crate) fn bytes_from(&self, from: Offset) -> u64 {
+        let (mut bytes, mut end) = (0, self.end());
+        for segment in self.finished.iter().copied().chain([self.tail.segment()]).rev() {
+            let start = segment.start.offset;
+            if start < from {
+                let share = (end - from).max(0) as f64 / (end - start).max(1) as f64;
+                return bytes + (segment.bytes as f64 * share) as u64;
+            }
+            (bytes, end) = (bytes + segment.bytes, start);
+        }
+        bytes
+    }
+
     /// The end and the latest stamp of each segment that has entries, and ends by `limit`.
     pub(crate) fn segment_times(
         &self,

@@ -95,7 +95,7 @@ impl Cluster {
         }
     }
 
-    fn progress(&mut self, node: i32) -> ReplicaProgress {
+    pub(super) fn progress(&mut self, node: i32) -> ReplicaProgress {
         self.node(node).storage.replicas().progress(Duration::ZERO).remove(0)
     }
 }

@@ -54,7 +54,12 @@ fn current_format() -> String {
             line(&mut text, path.display(), &bytes);
         }
     }
-    let hello = Hello { follower: NodeId(B), leader: NodeId(A), cluster_id: "cluster".into() };
+    let hello = Hello {
+        follower: NodeId(B),
+        leader: NodeId(A),
+        cluster_id: "cluster".into(),
+        has_states: false,
+    };
     line(&mut text, "hello", &hello.encode());
     cluster.history.iter().for_each(|frame| line(&mut text, "message", frame));
     text

@@ -5,6 +5,7 @@ mod formats;
 mod log;
 mod retention;
 mod sick_nodes;
+mod states;
 mod stories;
 mod writers;
 
@@ -75,6 +76,7 @@ struct TestNode {
     jobs: VecDeque<StoreJob>,
     /// Whether its jobs wait.
     is_disk_slow: bool,
+    are_states_slow: bool,
     clock_error_ms: i64,
     /// What the metadata says at its next start.
     replicas: Vec<i32>,
@@ -135,6 +137,7 @@ impl TestNode {
             core,
             jobs,
             is_disk_slow: false,
+            are_states_slow: false,
             clock_error_ms: 0,
             replicas,
             stored_generation,
@@ -239,8 +242,13 @@ impl Cluster {
     }
 
     fn kill(&mut self, id: i32) {
-        let TestNode { files, replicas, stored_generation, .. } = self.nodes.remove(&id).unwrap();
-        self.nodes.insert(id, TestNode::start(id, files, replicas, stored_generation));
+        let old = self.nodes.remove(&id).unwrap();
+        let mut node = TestNode::start(id, old.files, old.replicas, old.stored_generation);
+        if let Some(states) = old.storage.states.clone() {
+            (node.storage.states, node.storage.max_segment_bytes) =
+                (Some(states), old.storage.max_segment_bytes);
+        }
+        self.nodes.insert(id, node);
         self.judge_clock(id, 0, 0);
         self.messages.retain(|(from, to, _)| *from != id && receiver(*to) != id);
     }
@@ -260,7 +268,9 @@ impl Cluster {
 
     fn heal(&mut self) {
         self.blocked.clear();
-        self.nodes.values_mut().for_each(|node| node.is_disk_slow = false);
+        self.nodes
+            .values_mut()
+            .for_each(|node| (node.is_disk_slow, node.are_states_slow) = (false, false));
         self.advance(100);
     }
 
@@ -373,7 +383,9 @@ impl Cluster {
             }
         }
 
-        let can_run = |job: &StoreJob| !node.is_disk_slow || !job.is_sync();
+        let can_run = |job: &StoreJob| {
+            !(node.is_disk_slow && job.is_sync() || node.are_states_slow && job.is_of_state())
+        };
         let job = node.jobs.iter().position(can_run).and_then(|index| node.jobs.remove(index));
         job.map(|job| node.core.on_job_done(self.now, job.run())).is_some()
     }

@@ -17,7 +17,7 @@ fn retention_ms(ms: &str) -> [(&str, &str); 2] {
 
 impl Cluster {
     /// Lets much time pass, in few steps.
-    fn skip(&mut self, millis: u64) {
+    pub(super) fn skip(&mut self, millis: u64) {
         for _ in 0..50 {
             self.now = self.now + Duration::from_millis(millis / 50);
             self.settle();
@@ -34,7 +34,7 @@ impl Cluster {
     }
 
     /// The nodes whose disks have these bytes anywhere.
-    fn disks_with(&self, text: &str) -> Vec<i32> {
+    pub(super) fn disks_with(&self, text: &str) -> Vec<i32> {
         let has_text = |bytes: &[u8]| bytes.windows(text.len()).any(|it| it == text.as_bytes());
         let has_file = |node: &i32| self.nodes[node].files.files().iter().any(|it| has_text(&it.1));
         ALL.into_iter().filter(has_file).collect()

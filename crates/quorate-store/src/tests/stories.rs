@@ -196,8 +196,9 @@ fn reads_write_nothing_and_share_a_confirmation() {
     cluster.advance(100);
     cluster.elect(&[B, A, C]);
     let sent = cluster.sent_count;
-    let read = StoreRequest::Read { freshness: Freshness::Latest, from: Offset(0), max_bytes: 0 };
-    let reads = Vec::from_iter((0..50).map(|_| cluster.send(B, read.clone())));
+    let read =
+        || StoreRequest::Read { freshness: Freshness::Latest, from: Offset(0), max_bytes: 0 };
+    let reads = Vec::from_iter((0..50).map(|_| cluster.send(B, read())));
     cluster.settle();
 
     assert!(reads.iter().all(|read| cluster.data(*read) == ["x"]));

@@ -71,7 +71,7 @@ impl Routes {
         let is_sharded =
             self.image().topics().by_id(first.topic).is_some_and(Topic::is_single_owner);
         if is_sharded {
-            self.call_with(|| self.owner_of_hash(topic, hash), send).await
+            self.call_with(|| self.owner_of_hash(topic, hash), false, send).await
         } else {
             self.call_partition(first, send).await
         }
@@ -87,7 +87,37 @@ impl Routes {
         partition: PartitionId,
         send: impl FnMut(Route) -> F,
     ) -> Result<T, RouteError> {
-        self.call_with(|| self.owner_by_id(partition), send).await
+        self.call_with(|| self.owner_by_id(partition), false, send).await
+    }
+
+    /// Like [`call_partition`](Self::call_partition), but the [`Route`] names an in-sync follower,
+    /// or the leader if there is none. Use it for requests that any replica serves, so that they do
+    /// not load the leader. A retry goes to another follower, and an attempt is dropped when its
+    /// node leaves the ISR.
+    ///
+    /// # Errors
+    /// As [`call_partition`](Self::call_partition).
+    pub async fn call_follower<T, F: Future<Output = Result<T, Retry>>>(
+        &self,
+        partition: PartitionId,
+        send: impl FnMut(Route) -> F,
+    ) -> Result<T, RouteError> {
+        self.call_with(|| self.owner_by_id(partition), true, send).await
+    }
+
+    /// The route to the follower with this number. The last number stands for the leader, so a
+    /// client that reaches no follower is served too.
+    fn follower_of(&self, leader: &Route, attempt: usize) -> Option<Route> {
+        let image = self.image();
+        let isr = image.topics().partition(leader.partition())?.isr;
+        let mut followers = Vec::from_iter(isr.into_iter().filter(|node| *node != leader.node));
+
+        // Processes differ in their first choice, and each keeps it, so that it can reuse
+        // connections.
+        let first = (std::process::id() as usize).checked_rem(followers.len())?;
+        followers.rotate_left(first);
+        let node = *followers.get(attempt % (followers.len() + 1))?;
+        Some(Route { node, address: image.advertised_address(node)?.to_owned(), ..leader.clone() })
     }
 
     async fn owner_by_id(&self, partition: PartitionId) -> Result<Route, RouteError> {
@@ -123,21 +153,27 @@ impl Routes {
     async fn call_with<T, F: Future<Output = Result<T, Retry>>, R>(
         &self,
         find_route: impl Fn() -> R,
+        prefers_follower: bool,
         mut send: impl FnMut(Route) -> F,
     ) -> Result<T, RouteError>
     where
         R: Future<Output = Result<Route, RouteError>>,
     {
         let mut last_failure = String::new();
+        let mut attempt = 0;
         loop {
-            let route = find_route().await?;
+            let owner = find_route().await?;
+            let follower = prefers_follower.then(|| self.follower_of(&owner, attempt)).flatten();
+            let route = follower.unwrap_or_else(|| owner.clone());
+            attempt += 1;
+
             let failure = tokio::select! {
                 biased;
                 result = send(route.clone()) => match result {
                     Ok(response) => return Ok(response),
                     Err(Retry(reason)) => reason,
                 },
-                () = self.moved(&route) => "it does not serve the partition any more".to_owned(),
+                () = self.moved(&route, prefers_follower) => "it does not serve the partition any more".to_owned(),
                 () = sleep(ATTEMPT_TIMEOUT) => format!("no response in {ATTEMPT_TIMEOUT:?}"),
             };
 
@@ -146,14 +182,18 @@ impl Routes {
                 tracing::info!("retrying {topic}-{index} after node {node}: {failure}");
                 last_failure = failure;
             }
-            self.wait_before_retry(&route).await;
+            self.wait_before_retry(&owner).await;
         }
     }
 
-    /// Waits until another node serves the partition, or the topic is gone.
-    async fn moved(&self, route: &Route) {
+    /// Waits until the route's node does not serve the partition any more, or the topic is gone.
+    async fn moved(&self, route: &Route, may_follow: bool) {
         let has_moved = |image: &MetadataImage| match Route::find(image, &route.topic, route.index)
         {
+            _ if may_follow => image
+                .topics()
+                .partition(route.partition())
+                .is_none_or(|it| !it.is_in_isr(route.node)),
             Some(current) => (current.node, &current.address) != (route.node, &route.address),
             None => image.topics().by_id(route.topic_id).is_none(),
         };

@@ -46,7 +46,7 @@ pub struct Route {
     pub index: i32,
     /// The number of shards or partitions that the topic has.
     pub partition_count: i32,
-    /// The owner of the shard, or the leader of the partition.
+    /// The owner of the shard, the leader of the partition, or [a follower](Routes::call_follower).
     pub node: NodeId,
     /// The address that this [worker](crate::shards::WorkerSpec::with_address) or
     /// [broker](crate::BrokerSpec::with_address) has advertised.

@@ -80,6 +80,7 @@ pub(super) struct Connections {
     pub events: UnboundedSender<Event>,
     tls: Option<ClientTls>,
     authorizer: AuthorizerConfig,
+    has_states: bool,
     count: AtomicU64,
 }
 
@@ -88,9 +89,10 @@ impl Connections {
         broker: BrokerHandle,
         tls: Option<ClientTls>,
         authorizer: AuthorizerConfig,
+        has_states: bool,
         events: UnboundedSender<Event>,
     ) -> Connections {
-        Connections { broker, events, tls, authorizer, count: AtomicU64::new(0) }
+        Connections { broker, events, tls, authorizer, has_states, count: AtomicU64::new(0) }
     }
 
     /// Accepts followers until the future is dropped.
@@ -136,6 +138,10 @@ impl Connections {
                 return Err(io::Error::other(text));
             }
             self.authorize(hello.follower, stream.subject.as_deref(), stream.ip)?;
+            if hello.has_states != self.has_states {
+                let text = "only one of the two nodes has states; give each kind its own cluster";
+                return Err(io::Error::other(text));
+            }
             Ok(hello.follower)
         });
 
@@ -173,10 +179,9 @@ impl Connections {
             PeerStream::connect(&address, self.tls.as_ref()).await.map_err(at_address)?;
         self.authorize(leader, stream.subject.as_deref(), stream.ip)?;
         let cluster_id = self.broker.cluster_id().into();
-        stream
-            .writer
-            .write(&Hello { follower: self.broker.id(), leader, cluster_id }.encode())
-            .await?;
+        let hello =
+            Hello { follower: self.broker.id(), leader, cluster_id, has_states: self.has_states };
+        stream.writer.write(&hello.encode()).await?;
         stream.writer.flush().await.map_err(at_address)?;
 
         let refusal = stream.reader.read(MAX_HELLO_BYTES, MAX_SILENCE).await.map_err(at_address)?;

@@ -6,7 +6,7 @@ use quorate_kafka_node::metrics::{KafkaMetrics, prometheus_text};
 use quorate_node::metrics::MetricKind::{Counter, Gauge};
 use quorate_node::metrics::{NodeMetrics, PrometheusText};
 use quorate_runtime::http::{HttpServer, NodeReport, serve_node};
-use quorate_store::{HostedReplicas, ReplicaProgress};
+use quorate_store::{HostedReplicas, ReplicaProgress, StateProgress};
 
 use crate::RunningBroker;
 
@@ -25,6 +25,17 @@ const REPLICA_METRICS: [ReplicaMetric; 8] = [
     ("quorate_store_replica_bytes", "Size of the replica's log.", |replica| replica.bytes as f64),
     ("quorate_store_replica_end_offset", "End of the replica's log.", |replica| replica.end.0 as f64),
     ("quorate_store_replica_high_watermark", "End of the entries that the replica knows to be committed.", |replica| replica.high_watermark.0 as f64),
+];
+
+type StateMetric = (&'static str, &'static str, fn(&ReplicaProgress, &StateProgress) -> f64);
+
+#[rustfmt::skip]
+const STATE_METRICS: [StateMetric; 5] = [
+    ("quorate_store_state_running", "1 if the replica has a state, and 0 during its restore.", |_, state| state.applied.is_some().into()),
+    ("quorate_store_state_failed", "1 if the state has failed or hangs.", |_, state| state.has_failed.into()),
+    ("quorate_store_state_lag", "Committed entries that the state has not applied.", |replica, state| (replica.high_watermark - state.applied.unwrap_or(state.checkpoint_end)).max(0) as f64),
+    ("quorate_store_checkpoint_bytes", "Size of the state's checkpoint.", |_, state| state.checkpoint_bytes as f64),
+    ("quorate_store_checkpoint_failed", "1 if the last attempt to write a checkpoint has failed.", |_, state| state.has_failed_checkpoint.into()),
 ];
 
 pub(super) fn serve(server: &HttpServer, broker: &RunningBroker, replicas: HostedReplicas) {
@@ -50,6 +61,14 @@ impl NodeReport for StoreReport {
             text.begin_metric(name, Gauge, help);
             for replica in &replicas {
                 text.write_sample("", &[("partition", &replica.partition)], value(replica));
+            }
+        }
+
+        for (name, help, value) in STATE_METRICS {
+            text.begin_metric(name, Gauge, help);
+            for (replica, state) in replicas.iter().filter_map(|it| Some((it, it.state.as_ref()?)))
+            {
+                text.write_sample("", &[("partition", &replica.partition)], value(replica, state));
             }
         }
 

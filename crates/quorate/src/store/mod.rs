@@ -3,7 +3,8 @@
 //! A [`Store`] hosts the replicas that the controllers assign to its node. It syncs their entries,
 //! replicates them to the other nodes, detects retries, and confirms its leadership before a read.
 //! You decide what the entries mean, and serve your own clients, which find the leader with
-//! [`Routes::call`](crate::routing::Routes::call). The guide is `docs/replicated-store.md`.
+//! [`Routes::call`](crate::routing::Routes::call). [`States`] also applies the entries to a state
+//! of yours, and keeps its checkpoints. The guide is `docs/replicated-store.md`.
 //!
 //! ```
 //! use quorate::routing::{Retry, Routes};
@@ -47,14 +48,18 @@
 //! # Threads
 //!
 //! One thread drives the core of the store, which is in `quorate-store`, and owns the connections
-//! to the other nodes. It touches no file: the writes, the syncs and the reads run as jobs in a
-//! pool.
+//! to the other nodes. It touches no file: the writes, the syncs, the reads and the code of a state
+//! run as jobs in a pool.
 
 mod connections;
 mod event_loop;
 #[cfg(feature = "http")]
 mod metrics;
+mod scratch;
 mod start;
+#[cfg(feature = "conformance")]
+mod state_suite;
+mod states;
 mod write_ids;
 
 use std::fmt;
@@ -66,7 +71,7 @@ use bytes::Bytes;
 use quorate_metadata::PartitionId;
 #[doc(inline)]
 pub use quorate_store::{
-    Entry, Freshness, MAX_ENTRY_BYTES, ReplicaProgress, StoreError, Token, WriteId,
+    Entry, Freshness, MAX_ENTRY_BYTES, ReplicaProgress, StateProgress, StoreError, Token, WriteId,
 };
 use quorate_store::{HostedReplicas, StoreCaller, StoreRequest, StoreResponse};
 use quorate_types::Offset;
@@ -74,6 +79,9 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use self::event_loop::{Event, Waiter};
 pub use self::start::{PEERS_LABEL, StoreConfig};
+#[cfg(feature = "conformance")]
+pub use self::state_suite::{PartitionStateSuite, StateViolation};
+pub use self::states::{CheckpointJob, PartitionState, States};
 pub use self::write_ids::WriteIds;
 
 /// The memory of all requests that wait on a node. Each counts with its data and this overhead.
@@ -108,13 +116,9 @@ impl Store {
         id: WriteId,
         data: impl Into<Bytes>,
     ) -> Result<Token, StoreError> {
-        let data = data.into();
-        if data.len() > MAX_ENTRY_BYTES {
-            return Err(StoreError::TooLarge { bytes: data.len() });
-        }
-        match self.call(partition, data.len(), StoreRequest::Write(id, data)).await? {
+        match self.call_write(partition, id, data.into()).await? {
             StoreResponse::Written(token) => Ok(token),
-            StoreResponse::Entries(_) => unreachable!("a write has no entries"),
+            other => unreachable!("a write has ended with {other:?}"),
         }
     }
 
@@ -134,16 +138,55 @@ impl Store {
         from: Offset,
         max_bytes: usize,
     ) -> Result<Vec<Entry>, StoreError> {
-        match self.call(partition, 0, StoreRequest::Read { freshness, from, max_bytes }).await? {
-            StoreResponse::Entries(entries) => Ok(entries),
-            StoreResponse::Written(_) => unreachable!("a read writes nothing"),
-        }
+        self.call_read(partition, StoreRequest::Read { freshness, from, max_bytes }).await
+    }
+
+    /// Returns about 1 MiB of the entries after a token, or from the beginning, as soon as this
+    /// replica knows that one is committed. The result is empty after about eight seconds without
+    /// an entry, so call again with the last token that you have.
+    ///
+    /// Any replica serves the call, and waiting costs nothing. Clients reach a follower with
+    /// [`Routes::call_follower`](crate::routing::Routes::call_follower).
+    ///
+    /// # Errors
+    /// No entry is ever skipped: [`StoreError::Expired`] if the next entry is trimmed, and
+    /// [`StoreError::UnknownToken`] if a forced election has removed the token's entry. The other
+    /// errors are [retriable](StoreError::is_retriable).
+    pub async fn next(
+        &self,
+        partition: PartitionId,
+        after: Option<Token>,
+    ) -> Result<Vec<Entry>, StoreError> {
+        self.call_read(partition, StoreRequest::Next(after)).await
     }
 
     /// The offsets, the size and the lag of each replica on this node. The call blocks while a
     /// replica waits for the disk, so make it on a thread that may block.
     pub fn progress(&self) -> Vec<ReplicaProgress> {
         self.replicas.progress(Duration::MAX)
+    }
+
+    async fn call_write(
+        &self,
+        partition: PartitionId,
+        id: WriteId,
+        data: Bytes,
+    ) -> Result<StoreResponse, StoreError> {
+        if data.len() > MAX_ENTRY_BYTES {
+            return Err(StoreError::TooLarge { bytes: data.len() });
+        }
+        self.call(partition, data.len(), StoreRequest::Write(id, data)).await
+    }
+
+    async fn call_read(
+        &self,
+        partition: PartitionId,
+        request: StoreRequest,
+    ) -> Result<Vec<Entry>, StoreError> {
+        match self.call(partition, 0, request).await? {
+            StoreResponse::Entries(entries) => Ok(entries),
+            other => unreachable!("a read has ended with {other:?}"),
+        }
     }
 
     async fn call(

@@ -14,12 +14,13 @@ use quorate_runtime::tls::ClientTls;
 use quorate_runtime::{DirectoryError, PeerStream, SocketOptions, StartError, bind_listener};
 use quorate_storage::vfs::{OsVfs, Vfs};
 use quorate_storage::{StorageError, file_names};
-use quorate_store::{StoreStorage, is_log_file};
+use quorate_store::{STATES_MARKER, StateConfig, StoreStorage, is_log_file};
 use quorate_types::{Address, NodeId};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::connections::Connections;
 use super::event_loop::StoreThread;
+use super::scratch::SCRATCH;
 use super::{MAX_REQUEST_MEMORY, Store};
 use crate::box_future::BoxFuture;
 use crate::nodes::run_blocking;
@@ -131,20 +132,21 @@ impl Store {
     ///
     /// # Errors
     /// As [`BrokerSpec::start`]. Also if `spec` has a storage, if the address for the other nodes
-    /// cannot be used, if a log directory has files that no store has written, or if a new node has
-    /// [defaults](BrokerSpec::topic_defaults) that a store does not obey. Nothing is
+    /// cannot be used, if a log directory has states or files that no store has written, or if a
+    /// new node has [defaults](BrokerSpec::topic_defaults) that a store does not obey. Nothing is
     /// registered or changed then.
     pub async fn start(
         spec: BrokerSpec,
         config: StoreConfig,
     ) -> Result<(Store, RunningBroker), StartError> {
-        start_boxed(spec, config).await
+        start_boxed(spec, config, None).await
     }
 }
 
-fn start_boxed(
+pub(super) fn start_boxed(
     mut spec: BrokerSpec,
     config: StoreConfig,
+    states: Option<StateConfig>,
 ) -> BoxFuture<'static, Result<(Store, RunningBroker), StartError>> {
     Box::pin(async move {
         if spec.storage.is_some() {
@@ -159,10 +161,10 @@ fn start_boxed(
         let directories = spec.log_dirs.clone();
         let metadata = spec.metadata_log_dir.clone();
         let defaults = spec.topic_defaults.clone();
-        let (has_tls, bound) = (tls.is_some(), config.clone());
+        let (has_tls, has_states, bound) = (tls.is_some(), states.is_some(), config.clone());
         let (socket, advertised) = run_blocking(move || {
             check_topic_defaults(&defaults, &metadata)?;
-            directories.iter().try_for_each(|path| check_directory(path, &metadata))?;
+            directories.iter().try_for_each(|path| check_directory(path, &metadata, has_states))?;
             bound.bind(has_tls)
         })
         .await??;
@@ -173,6 +175,7 @@ fn start_boxed(
         }
         let mut storage = StoreStorage::new(Arc::new(OsVfs));
         storage.capacity = config.capacity;
+        storage.states = states;
         let replicas = storage.replicas().clone();
         let authorizer = spec.router.authorizer.clone().unwrap_or_default();
         spec.hosts_store = true;
@@ -180,7 +183,8 @@ fn start_boxed(
         let mut broker = spec.start().await?;
 
         let (events, inbox) = mpsc::unbounded_channel();
-        let connections = Connections::new(broker.handle(), tls, authorizer, events.clone());
+        let connections =
+            Connections::new(broker.handle(), tls, authorizer, has_states, events.clone());
         broker.attach(StoreThread::start(connections, replicas.clone(), socket, inbox)?);
 
         #[cfg(feature = "http")]
@@ -228,7 +232,11 @@ fn check_topic_defaults(
 }
 
 /// With the files of another storage, the node would pass for one whose replicas are empty.
-fn check_directory(directory: &Path, metadata_log_dir: &Path) -> Result<(), StartError> {
+fn check_directory(
+    directory: &Path,
+    metadata_log_dir: &Path,
+    has_states: bool,
+) -> Result<(), StartError> {
     let entries = match OsVfs.list(directory) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -240,6 +248,17 @@ fn check_directory(directory: &Path, metadata_log_dir: &Path) -> Result<(), Star
         }
     };
 
+    // A plain store would trim the entries that a state needs, and may have done so already.
+    let is_marked = entries.iter().any(|entry| entry.name == STATES_MARKER);
+    let has_logs = entries.iter().any(|entry| entry.name.ends_with(".segment"));
+    if is_marked != has_states && (is_marked || has_logs) {
+        let owner = if is_marked { "States" } else { "Store" };
+        return Err(StartError::invalid_config(format!(
+            "{directory:?} has the logs of a node that {owner}::start has started; start it in the \
+             same way, or give this node an empty directory"
+        )));
+    }
+
     let of_broker = [
         file_names::META_PROPERTIES,
         file_names::METADATA_PARTITION_DIR,
@@ -249,6 +268,7 @@ fn check_directory(directory: &Path, metadata_log_dir: &Path) -> Result<(), Star
     let is_known = |name: &str| {
         is_log_file(name)
             || name.starts_with('.')
+            || (is_marked && [STATES_MARKER, SCRATCH].contains(&name))
             || of_broker.contains(&name.strip_suffix(".tmp").unwrap_or(name))
             || metadata_log_dir.starts_with(directory.join(name))
     };

@@ -33,6 +33,7 @@ mod shards;
 mod silent_servers;
 mod slow_plugins;
 mod specs;
+mod states;
 mod stock_logs;
 mod store;
 mod tls;

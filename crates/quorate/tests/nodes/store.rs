@@ -35,14 +35,14 @@ const ELSEWHERE: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls
 const ALICE: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/alice.pem");
 const UNTRUSTED: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/stranger.pem");
 
-struct Site {
+pub struct Site {
     controller: StandaloneController,
     client: Client,
     data: TempDir,
 }
 
 impl Site {
-    async fn start() -> Site {
+    pub async fn start() -> Site {
         let controller = StandaloneController::start(|mut spec| {
             spec.config.authorizer = Some(AuthorizerConfig::new([Principal::user("ANONYMOUS")]));
             spec.config.create_partitions_enable = true;
@@ -53,19 +53,19 @@ impl Site {
         Site { controller, client, data: TempDir::new().unwrap() }
     }
 
-    fn spec(&self, id: i32) -> BrokerSpec {
+    pub fn spec(&self, id: i32) -> BrokerSpec {
         let directory = self.data.path().join(id.to_string());
         let spec = BrokerSpec::new(NodeId(id), directory, &self.controller.address).unwrap();
         spec.with_address(format!("node-{id}"))
     }
 
-    async fn start_node(&self, id: i32, key: Option<&[u8]>) -> (Store, RunningBroker) {
+    pub async fn start_node(&self, id: i32, key: Option<&[u8]>) -> (Store, RunningBroker) {
         let security = key.map(security).unwrap_or_default();
         Store::start(self.spec(id).with_inter_broker_security(security), loopback()).await.unwrap()
     }
 
     /// Creates the topic `t`, whose only partition the first of the nodes leads.
-    async fn create_topic(&self, nodes: &[i32]) -> (Routes, PartitionId) {
+    pub async fn create_topic(&self, nodes: &[i32]) -> (Routes, PartitionId) {
         let assignment =
             CreatableReplicaAssignment { broker_ids: nodes.to_vec(), ..Default::default() };
         let topic = CreatableTopic {
@@ -91,14 +91,22 @@ impl Site {
         self.client.send_with_retries(&request, |_| false).await.unwrap();
     }
 
-    fn hello(&self, follower: i32, leader: i32) -> Hello {
+    pub fn hello(&self, follower: i32, leader: i32) -> Hello {
         let cluster_id = self.client.cluster_id().unwrap().to_owned().into();
-        Hello { follower: NodeId(follower), leader: NodeId(leader), cluster_id }
+        Hello { follower: NodeId(follower), leader: NodeId(leader), cluster_id, has_states: false }
     }
 }
 
-fn loopback() -> StoreConfig {
+pub fn loopback() -> StoreConfig {
     StoreConfig::new("127.0.0.1:0").unwrap()
+}
+
+pub fn http_get(address: std::net::SocketAddr, path: &str) -> String {
+    let mut socket = std::net::TcpStream::connect(address).unwrap();
+    write!(socket, "GET {path} HTTP/1.1\r\n\r\n").unwrap();
+    let mut response = String::new();
+    socket.read_to_string(&mut response).unwrap();
+    response
 }
 
 fn security(key: &[u8]) -> ClientSecurity {
@@ -118,7 +126,11 @@ async fn write(routes: &Routes, store: &Store, data: &'static str) -> Offset {
 }
 
 /// Sends the first frame. The error is the refusal, or why the connection has failed.
-async fn greet(to: &RunningBroker, key: Option<&[u8]>, frame: &[u8]) -> Result<PeerStream, String> {
+pub async fn greet(
+    to: &RunningBroker,
+    key: Option<&[u8]>,
+    frame: &[u8],
+) -> Result<PeerStream, String> {
     let security = key.map(security).unwrap_or_default();
     let exchange = async {
         let mut stream = PeerStream::connect(&peers_address(to), security.tls()).await?;
@@ -269,13 +281,7 @@ async fn a_node_serves_probes_and_the_lag_of_each_follower_and_frees_its_ports()
     let site = Site::start().await;
     let server = HttpServer::bind(&Address::new("127.0.0.1", 0)).unwrap();
     let address = server.address();
-    let get = |path: &str| {
-        let mut socket = std::net::TcpStream::connect(address).unwrap();
-        write!(socket, "GET {path} HTTP/1.1\r\n\r\n").unwrap();
-        let mut response = String::new();
-        socket.read_to_string(&mut response).unwrap();
-        response
-    };
+    let get = |path| http_get(address, path);
     assert!(get("/readyz").starts_with("HTTP/1.1 503"));
 
     let config = loopback().with_http_server(server);

@@ -14,10 +14,11 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// The oldest first.
-const RELEASES: [&str; 3] = [
+const RELEASES: [&str; 4] = [
     include_str!("releases/1.txt"),
     include_str!("releases/2.txt"),
     include_str!("releases/3.txt"),
+    include_str!("releases/4.txt"),
 ];
 
 /// Checks the samples, and collects their current forms.

@@ -252,9 +252,12 @@ pub(crate) fn store(forms: &mut Forms) {
     let token = Token { partition, offset: Offset(40), epoch: LeaderEpoch(3) };
     forms.check("Freshness", [Freshness::Latest, Freshness::After(token), Freshness::Any]);
 
-    // Only the library constructs an entry.
+    // The later fields have their defaults here.
     let entry = serde_json::json!({ "offset": 40, "token": token, "data": [1, 2, 3] });
     forms.check("Entry", serde_json::from_value::<Entry>(entry).unwrap());
+
+    let id = WriteId { writer, sequence: 3, time };
+    forms.check("Entry, with an id", Entry::new(token, id, time, vec![1, 2, 3].into()));
 
     use StoreError::*;
     let retriable = [
@@ -270,4 +273,8 @@ pub(crate) fn store(forms: &mut Forms) {
     let expired = Expired { start: Offset(40) };
     let last = [TooLarge { bytes: 5 }, IdSuperseded, IdTooOld, IdInFuture, expired, UnknownToken];
     forms.check("StoreError, final", last);
+    forms.check(
+        "StoreError, of states",
+        [TooManyOpenFiles, StateUnavailable, AlreadyApplied { token }],
+    );
 }

@@ -19,14 +19,14 @@ const PAUSE: Duration = Duration::from_millis(5);
 
 /// One line of a history.
 #[derive(Clone, Serialize)]
-struct Operation {
-    verb: &'static str,
-    key: String,
-    value: String,
-    outcome: &'static str,
-    worker: String,
-    start_ns: u128,
-    end_ns: u128,
+pub(crate) struct Operation {
+    pub verb: &'static str,
+    pub key: String,
+    pub value: String,
+    pub outcome: &'static str,
+    pub worker: String,
+    pub start_ns: u128,
+    pub end_ns: u128,
 }
 
 struct Recorder {
@@ -158,7 +158,7 @@ async fn read_at_frozen_leader(
 }
 
 /// Returns the checker's output, which begins with the verdict.
-fn judge(name: &str, history: &[Operation]) -> String {
+pub(crate) fn judge(name: &str, history: &[Operation]) -> String {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let results = root.join("target/linearizability");
     fs::create_dir_all(&results).unwrap();

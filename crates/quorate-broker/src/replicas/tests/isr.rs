@@ -12,6 +12,7 @@ use quorate_types::{ErrorCode, LeaderEpoch, PartitionEpoch};
 
 use super::*;
 use crate::isr::{CommittedIsr, IsrChange};
+use crate::replicas::partition_isr::StateReadiness;
 use crate::replicas::stalls::Stall;
 use crate::testing::{WakeCounter, partition_id};
 
@@ -785,4 +786,27 @@ fn a_stalled_follower_holds_up_nothing_during_its_pause_unless_it_is_needed() {
     leader.fetch(3, 10);
     leader.test.replicas.tick(leader.now);
     assert_eq!(leader.take_proposed(), [1, 2, 3]);
+}
+
+#[test]
+fn a_cold_follower_joins_only_if_it_is_needed_and_an_incomplete_one_never() {
+    for (isr, readiness, proposed) in [
+        (&[1, 2][..], StateReadiness::Ready, &[1, 2, 3][..]),
+        (&[1, 2], StateReadiness::Cold, &[]),
+        (&[1], StateReadiness::Cold, &[1, 3]),
+        (&[1], StateReadiness::Incomplete, &[]),
+    ] {
+        let mut leader = Leader::waiting(isr, "2");
+        leader.isr.update(|isr| isr.set_readiness(NodeId(3), readiness));
+        leader.fetch(3, 1);
+        assert_eq!(leader.take_proposed(), proposed, "{readiness:?} beside {isr:?}");
+    }
+
+    let mut leader = Leader::waiting(&[1, 2], "2");
+    leader.isr.update(|isr| isr.set_readiness(NodeId(3), StateReadiness::Cold));
+    leader.fetch(3, 1);
+    leader.append(2);
+    leader.isr.on_synced(Offset(2));
+    leader.fetch(2, 2);
+    assert_eq!(leader.high_watermark(), 2);
 }

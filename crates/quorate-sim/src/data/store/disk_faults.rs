@@ -103,6 +103,7 @@ impl DataSimulation<Store> {
         })?;
         self.store.damaged_disks.clear();
         self.check_all_logs()?;
+        self.wait_for_states()?;
 
         if self.invariants.unclean_elections() > alarms {
             return Err(violation(NO_FALSE_ALARM, self.partitions[0], "or another partition"));
@@ -207,7 +208,26 @@ impl DataSimulation<Store> {
                 self.note_damaged_disk(broker);
                 self.damage_segment(broker, id, common_start, &mut damaged);
             }
+            if self.store.has_states() && brokers.len() == self.brokers.len() {
+                self.damage_checkpoint(brokers[0], id);
+            }
         }
+    }
+
+    fn damage_checkpoint(&mut self, broker: NodeId, id: PartitionId) {
+        let disk = self.brokers[&broker].files.clone();
+        let name = format!("{id}.checkpoint");
+        let Some((path, bytes)) = disk.files().into_iter().find(|(path, _)| path.ends_with(&name))
+        else {
+            return;
+        };
+        let position = self.nodes.rng.below(bytes.len() as u64);
+        match self.nodes.rng.index(3) {
+            0 => flip_bit(&disk, &path, position, 0),
+            1 => cut_file(&disk, &path, Some(position)),
+            _ => cut_file(&disk, &path, None),
+        }
+        self.nodes.note(Some(broker), || format!("{} is damaged", path.display()));
     }
 
     fn damage_segment(

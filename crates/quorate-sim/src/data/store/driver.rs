@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -58,6 +59,8 @@ pub(super) struct StoreProcess {
 pub(super) enum SentRequest {
     Write(SentWrite),
     Read(SentRead),
+    /// The read stores the state's digest there.
+    State(SentRead, Arc<AtomicU64>),
 }
 
 #[derive(Clone, Copy)]
@@ -73,6 +76,7 @@ impl DataSimulation<Store> {
     pub(in crate::data) fn start_store(&mut self, broker: NodeId) {
         let max_segment_bytes = self.store.max_segment_bytes;
         let capacity = self.choose_capacity(broker);
+        let states = self.state_config(broker);
         let has_damage = self.store.damaged_disks.contains(&broker);
         let Some(process) = self.process(broker) else {
             return;
@@ -80,6 +84,7 @@ impl DataSimulation<Store> {
         process.has_storage_fault = has_damage;
         process.storage.max_segment_bytes = max_segment_bytes;
         process.storage.capacity = capacity;
+        process.storage.states = states;
 
         let replicas = process.storage.replicas().clone();
         let is_woken = Arc::new(WakeFlag::default());
@@ -165,6 +170,9 @@ impl DataSimulation<Store> {
                 match process.and_then(|process| process.requests.remove(&request)) {
                     Some(SentRequest::Write(write)) => self.on_write_response(write, result),
                     Some(SentRequest::Read(read)) => self.on_read_response(read, result),
+                    Some(SentRequest::State(read, digest)) => {
+                        self.on_state_response(read, digest.load(Ordering::Relaxed), result)
+                    }
                     None => {
                         let detail = format!("{broker} responds again, with {result:?}");
                         Err(InvariantViolation::new(ONE_RESPONSE, detail))
@@ -177,7 +185,7 @@ impl DataSimulation<Store> {
             }
             StoreOutput::Run(work) => {
                 let job = self.store.next_number();
-                let mut delay = self.job_delay(broker, work.is_sync());
+                let mut delay = self.job_delay(broker, work.is_sync() || work.is_of_state());
                 if self.store.sickness == Some(Sickness::SlowDisk(broker)) {
                     delay += SLOW_JOB_TIME;
                 }
@@ -198,10 +206,10 @@ impl DataSimulation<Store> {
         }
     }
 
-    /// While there are faults, some syncs outlast a leadership.
-    fn job_delay(&mut self, broker: NodeId, is_sync: bool) -> Duration {
+    /// While there are faults, some syncs and some work of a state outlast a leadership.
+    fn job_delay(&mut self, broker: NodeId, may_be_slow: bool) -> Duration {
         let rng = &mut self.nodes.rng;
-        if is_sync && self.faults.are_active && rng.one_in(200) {
+        if may_be_slow && self.faults.are_active && rng.one_in(200) {
             return rng.duration(Duration::ZERO, self.nodes.cluster.spec.session_timeout * 2);
         }
         rng.duration(JOB_DELAY.0, JOB_DELAY.1) * self.brokers[&broker].job_slowdown

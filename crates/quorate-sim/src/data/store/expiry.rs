@@ -49,6 +49,11 @@ impl DataSimulation<Store> {
 
         let mut appends = Appends::new();
         let setting_step = self.nodes.rng.below(16);
+        if self.store.has_states() {
+            // Until a node knows of the retention, it rightly trims up to its checkpoint.
+            self.set_retention()?;
+            self.run_for(STEP)?;
+        }
         self.set_producers_paused(false);
         for step in 0..32 {
             if step == setting_step {
@@ -66,6 +71,12 @@ impl DataSimulation<Store> {
 
         self.set_producers_paused(true);
         self.wait_until(EXPIRED, Self::is_in_sync)?;
+        if self.store.has_states() {
+            // No retention passes a checkpoint, so the last entries stay for a day.
+            self.run_for(RETENTION + MAX_EXPIRY_DELAY)?;
+            self.check_starts(&mut appends)?;
+            return self.wait_for_states();
+        }
         self.expect_within(EXPIRED, RETENTION + MAX_EXPIRY_DELAY, |this| {
             this.check_starts(&mut appends)?;
             Ok(this.have_all_entries_left())

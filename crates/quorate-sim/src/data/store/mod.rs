@@ -12,6 +12,7 @@
 //! | [`faults`] | the faults that only a store meets |
 //! | [`disk_faults`] | damages and restores disks, and checks that the partitions return |
 //! | [`expiry`] | sets a retention by time, and checks what leaves the disks |
+//! | [`states`] | gives each replica a state, and compares it with a replay |
 //! | [`sick_nodes`] | makes one node slow, hung or deaf, and checks that the partitions go on |
 
 mod connections;
@@ -21,6 +22,7 @@ mod expiry;
 mod faults;
 mod reads;
 mod sick_nodes;
+mod states;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,12 +35,13 @@ use quorate_controller::ControllerConfig;
 use quorate_metadata::PartitionId;
 use quorate_storage::vfs::Vfs;
 use quorate_store::{SegmentLog, StoreStorage, encode_write};
-use quorate_types::{ErrorCode, MonoTime, NodeId, Offset, WallTime};
+use quorate_types::{ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, WallTime};
 
 use self::connections::{Connection, Direction};
 use self::driver::StoreProcess;
 use self::reads::Commits;
 use self::sick_nodes::{LastService, Sickness};
+use self::states::{StateFaults, random_limits};
 use self::writes::{WriteHistory, decode_user_data, user_data, write_id};
 use super::run::new_simulation;
 use super::simulation::{DataEvent, DataSimulation};
@@ -75,6 +78,12 @@ fn run_seed(seed: u64, options: RunOptions, disaster: Option<Disaster>) -> RunRe
     simulation.store_cast = Some(|simulation| simulation);
     simulation.nodes.cluster.spec.storages.values_mut().for_each(StoreStorage::configure);
 
+    // Each directory reserves room for its own checkpoints, and both lie on one disk here.
+    if options.has_states && simulation.has_repair {
+        let storages = simulation.nodes.cluster.spec.storages.values_mut();
+        storages.for_each(|config| config.directories.truncate(1));
+    }
+
     // A copy reads one segment at a time. The last phase of the repair has disks of a few
     // kilobytes, and needs a copy that is slow by comparison. Yet a copy must outrun the writers.
     let segment_sizes: &[u64] =
@@ -83,6 +92,7 @@ fn run_seed(seed: u64, options: RunOptions, disaster: Option<Disaster>) -> RunRe
     simulation.store.max_segment_bytes = segment_sizes[rng.index(segment_sizes.len())];
     simulation.store.page_bytes = Some([8, 32, 128][rng.index(3)]);
     simulation.store.retention_bytes = rng.one_in(4).then(|| [0, 1000, 10_000][rng.index(3)]);
+    simulation.store.checkpoint_limits = options.has_states.then(|| random_limits(rng));
     run.drive(simulation)
 }
 
@@ -141,6 +151,11 @@ pub(super) struct StoreState {
     pub(super) retention_bytes: Option<u64>,
     /// How often a process has replaced a failed replica.
     pub(super) rebuilt_replicas: u64,
+    /// `None` without states.
+    checkpoint_limits: Option<(u64, Duration)>,
+    state_faults: BTreeMap<NodeId, StateFaults>,
+    /// The result of a replay up to each entry.
+    digests: BTreeMap<(PartitionId, Offset, LeaderEpoch), u64>,
     max_segment_bytes: u64,
     processes: BTreeMap<NodeId, StoreProcess>,
     connections: BTreeMap<u64, Connection>,
@@ -160,6 +175,10 @@ pub(super) struct StoreState {
 }
 
 impl StoreState {
+    pub(super) fn has_states(&self) -> bool {
+        self.checkpoint_limits.is_some()
+    }
+
     /// Identifies a request, a job or a connection. No two processes share a number.
     fn next_number(&mut self) -> u64 {
         self.last_number += 1;

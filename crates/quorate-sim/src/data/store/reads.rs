@@ -34,13 +34,13 @@ pub(super) struct Commits {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SentRead {
-    broker: NodeId,
-    partition: PartitionId,
-    freshness: Freshness,
+    pub broker: NodeId,
+    pub partition: PartitionId,
+    pub freshness: Freshness,
     from: Offset,
     /// The number of commits before the read.
     commit_count: usize,
-    led_epoch: Option<LeaderEpoch>,
+    pub led_epoch: Option<LeaderEpoch>,
 }
 
 impl DataSimulation<Store> {
@@ -77,7 +77,6 @@ impl DataSimulation<Store> {
         partition: PartitionId,
         freshness: Freshness,
     ) {
-        let commit_count = self.store.commits.entry(partition).or_default().tokens.len();
         let last_committed = self.invariants.last_committed_offset(partition);
         let rng = &mut self.nodes.rng;
         let from = match freshness {
@@ -89,10 +88,47 @@ impl DataSimulation<Store> {
         let from = Offset((from.0 - [0, 0, 0, 1, 10][rng.index(5)]).max(0));
         let max_bytes = [0, 200, 2000][rng.index(3)];
 
-        let led_epoch = self.led_epoch(broker, partition);
-        let sent = SentRead { broker, partition, freshness, from, commit_count, led_epoch };
+        let sent = self.new_read(broker, partition, freshness, from);
         let request = StoreRequest::Read { freshness, from, max_bytes };
         self.submit(broker, partition, request, SentRequest::Read(sent));
+        if !self.store.has_states() {
+            return;
+        }
+
+        self.read_state(sent);
+        if let Freshness::After(token) = freshness {
+            let sent = SentRead { from: token.offset + 1, ..sent };
+            self.submit(
+                broker,
+                partition,
+                StoreRequest::Next(Some(token)),
+                SentRequest::Read(sent),
+            );
+        }
+    }
+
+    pub(super) fn new_read(
+        &mut self,
+        broker: NodeId,
+        partition: PartitionId,
+        freshness: Freshness,
+        from: Offset,
+    ) -> SentRead {
+        let commit_count = self.store.commits.entry(partition).or_default().tokens.len();
+        let led_epoch = self.led_epoch(broker, partition);
+        SentRead { broker, partition, freshness, from, commit_count, led_epoch }
+    }
+
+    /// The write that a `Latest` read must see, and with it all earlier ones.
+    pub(super) fn latest_commit_before(&self, read: SentRead) -> Option<Token> {
+        let before = &self.store.commits[&read.partition].tokens[..read.commit_count];
+        before
+            .iter()
+            .rev()
+            .take(50)
+            .copied()
+            .filter(|token| !self.is_erased(*token))
+            .max_by_key(|it| it.offset)
     }
 
     pub(super) fn on_read_response(

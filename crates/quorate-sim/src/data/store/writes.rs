@@ -121,6 +121,12 @@ impl DataSimulation<Store> {
             Ok(StoreResponse::Written(token)) if token.partition == id => {
                 self.on_written(sent, *token)?;
             }
+            Ok(StoreResponse::Applied(token, reply)) => {
+                self.on_written(sent, *token)?;
+                self.check_digest(broker, id, Some(*token), reply)?;
+            }
+            // The writer's next command displaces the reply, and so does a jump of the clocks.
+            Err(StoreError::AlreadyApplied { token }) => self.on_written(sent, *token)?,
             Err(StoreError::IdSuperseded) if is_superseded => {}
             Err(error) if error.is_retriable() => {
                 self.nodes.note(Some(broker), || format!("refuses {write:?} with {error:?}"));

@@ -1,0 +1,444 @@
+//! The checkpoint of a replica's [state](crate::state): one file beside the log.
+//!
+//! The file is a sequence of blocks, each followed by the CRC-32C of the partition and of all
+//! blocks so far. So one block can be verified with the four bytes before it, and the pieces of two
+//! checkpoints never pass for one. Only the last block is shorter than 64 KiB, and may be empty.
+//!
+//! | Bytes of the blocks | Content |
+//! |---|---|
+//! | 2 | the format's version |
+//! | 12 | the position in the log |
+//! | 4, and so many | the [history](LogHistory) up to that position |
+//! | 4, and so many | the replies to recent commands |
+//! | the rest | what the state has written |
+//!
+//! A checkpoint counts only while the log contains its position. So no crash between a change of
+//! the log and a change of the checkpoint can pair a state with the wrong entries.
+
+use std::io::{self, Read, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::{Buf, BufMut, Bytes};
+use quorate_broker::replicas::{LogPosition, ReplicaLog};
+use quorate_storage::vfs::{OpenMode, VfsFile, read_full};
+use quorate_types::Offset;
+
+use super::{LogFile, LogFiles, LogSizes, SegmentLog};
+use crate::codec::{GetField, PutField};
+use crate::epochs::Epochs;
+use crate::history::LogHistory;
+use crate::io_errors::{catch_damage, classify, is_damage};
+
+const FORMAT_VERSION: u16 = 1;
+const PREFIX_BYTES: usize = 14;
+const BLOCK_BYTES: usize = 64 << 10;
+const STORED_BLOCK_BYTES: u64 = BLOCK_BYTES as u64 + 4;
+
+/// The blocks that one read, one step of the scrub and one piece of a transfer have.
+const BLOCKS_PER_PIECE: u64 = 16;
+
+/// One sync of a whole large file would hold up the syncs of all logs on the disk.
+const MAX_UNSYNCED_BYTES: u64 = 8 << 20;
+
+/// Is called for each piece of a long read or write, and can end it.
+pub(crate) type OnProgress<'a> = &'a dyn Fn() -> io::Result<()>;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Checkpoint {
+    pub position: LogPosition,
+    /// The length of the file.
+    pub bytes: u64,
+}
+
+/// What a job needs to use the checkpoints of a log without a lock.
+#[derive(Debug, Clone)]
+pub(crate) struct CheckpointFiles {
+    files: LogFiles,
+    sizes: Arc<LogSizes>,
+}
+
+impl CheckpointFiles {
+    pub(crate) fn open(&self) -> io::Result<CheckpointFile> {
+        let file = self.files.open(LogFile::Checkpoint, OpenMode::Read)?;
+        Ok(CheckpointFile { file, path: self.files.path(LogFile::Checkpoint), seed: self.seed() })
+    }
+
+    /// No other draft of this process may have the number.
+    pub(crate) fn create_draft(&self, number: u64) -> io::Result<Draft> {
+        let path = self.files.path(LogFile::Draft(number));
+        let file = self.files.open(LogFile::Draft(number), OpenMode::Truncate)?;
+        let file = CheckpointFile { file, path, seed: self.seed() };
+        Ok(Draft { file, owner: self.clone(), bytes: 0 })
+    }
+
+    fn seed(&self) -> u32 {
+        self.files.checksum_seed(u64::MAX)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct CheckpointFile {
+    file: Arc<dyn VfsFile>,
+    path: PathBuf,
+    seed: u32,
+}
+
+impl CheckpointFile {
+    /// Verifies and returns a few stored blocks, from the one that begins at `position`.
+    fn read_piece(&self, position: u64) -> io::Result<Bytes> {
+        let damage =
+            |problem: &str| self.damage(&format!("a block from byte {position} {problem}"));
+        let seed_bytes = position.min(4);
+        let mut bytes = vec![0; (seed_bytes + BLOCKS_PER_PIECE * STORED_BLOCK_BYTES) as usize];
+        let length = read_full(&*self.file, position - seed_bytes, &mut bytes);
+        bytes.truncate(length.map_err(|error| damage(&format!("cannot be read: {error}")))?);
+        if bytes.len() as u64 <= seed_bytes {
+            return Err(damage("is missing"));
+        }
+
+        let mut bytes = Bytes::from(bytes);
+        let mut checksum = if position == 0 { self.seed } else { bytes.get_u32() };
+        for block in bytes.chunks(STORED_BLOCK_BYTES as usize) {
+            let (data, stored) = block.split_last_chunk().ok_or_else(|| damage("is incomplete"))?;
+            checksum = crc32c::crc32c_append(checksum, data);
+            if checksum != u32::from_be_bytes(*stored) {
+                return Err(damage("has a wrong checksum"));
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Returns the position, and a reader for what follows it.
+    fn begin<'a>(
+        &'a self,
+        on_progress: OnProgress<'a>,
+    ) -> io::Result<(LogPosition, CheckpointReader<'a>)> {
+        let (piece, block) = Default::default();
+        let mut reader = CheckpointReader { file: self, on_progress, next: Some(0), piece, block };
+        let mut prefix = &reader.read_field(PREFIX_BYTES)?[..];
+
+        let version = prefix.get_u16();
+        if version != FORMAT_VERSION {
+            let text = format!(
+                "{}: it has the format {version}, and this release reads only {FORMAT_VERSION}; \
+                 start the release that has written it",
+                self.path.display()
+            );
+            return Err(io::Error::new(io::ErrorKind::Unsupported, text));
+        }
+        let position = prefix.get_position().map_err(|_| self.damage("its position is invalid"))?;
+        Ok((position, reader))
+    }
+
+    /// Returns the history and the replies, and a reader for the state's own bytes.
+    pub(crate) fn read<'a>(
+        &'a self,
+        on_progress: OnProgress<'a>,
+    ) -> io::Result<(LogHistory, Bytes, CheckpointReader<'a>)> {
+        let (position, mut reader) = self.begin(on_progress)?;
+        let history = LogHistory::decode(reader.read_sized()?).ok();
+        let history = history.filter(|history| history.end() == position);
+        let history = history.ok_or_else(|| self.damage("its history is invalid"))?;
+        Ok((history, reader.read_sized()?, reader))
+    }
+
+    pub(crate) fn damage(&self, problem: &str) -> io::Error {
+        classify(&self.path, io::Error::new(io::ErrorKind::InvalidData, problem))
+    }
+}
+
+/// Yields only verified bytes. A read that has failed fails again.
+pub(crate) struct CheckpointReader<'a> {
+    file: &'a CheckpointFile,
+    on_progress: OnProgress<'a>,
+    /// The position of the next piece, unless the last block has been read.
+    next: Option<u64>,
+    piece: Bytes,
+    block: Bytes,
+}
+
+impl CheckpointReader<'_> {
+    fn read_field(&mut self, length: usize) -> io::Result<Bytes> {
+        let mut bytes = Vec::new();
+        if self.take(length as u64).read_to_end(&mut bytes)? < length {
+            return Err(self.file.damage("its header is incomplete"));
+        }
+        Ok(bytes.into())
+    }
+
+    fn read_sized(&mut self) -> io::Result<Bytes> {
+        let length = self.read_field(4)?.get_u32();
+        self.read_field(length as usize)
+    }
+}
+
+impl Read for CheckpointReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.block.is_empty() {
+            if let Some(position) = self.next.filter(|_| self.piece.is_empty()) {
+                (self.on_progress)()?;
+                self.piece = self.file.read_piece(position)?;
+                let end = position + self.piece.len() as u64;
+                self.next = end.is_multiple_of(STORED_BLOCK_BYTES).then_some(end);
+            }
+            self.block = self.piece.split_to(self.piece.len().min(STORED_BLOCK_BYTES as usize));
+            self.block.truncate(self.block.len().saturating_sub(4));
+        }
+
+        let length = buffer.len().min(self.block.len());
+        self.block.copy_to_slice(&mut buffer[..length]);
+        Ok(length)
+    }
+}
+
+/// A checkpoint that is not current yet. Dropping it deletes its file, so drop it in a job.
+#[derive(Debug)]
+pub(crate) struct Draft {
+    pub file: CheckpointFile,
+    owner: CheckpointFiles,
+    bytes: u64,
+}
+
+impl Draft {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Appends stored blocks.
+    pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let position = self.bytes;
+        let written = self.file.file.write_at(position, bytes);
+        written.map_err(|error| classify(&self.file.path, error))?;
+        self.bytes += bytes.len() as u64;
+        self.owner.sizes.drafts.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+
+        if position / MAX_UNSYNCED_BYTES < self.bytes / MAX_UNSYNCED_BYTES {
+            self.sync()?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        self.file.file.sync().map_err(|error| classify(&self.file.path, error))
+    }
+
+    /// Writes a whole checkpoint.
+    pub(crate) fn write(
+        &mut self,
+        (history, replies): (&LogHistory, &[u8]),
+        write_state: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+        on_progress: OnProgress<'_>,
+    ) -> io::Result<()> {
+        let mut header = Vec::new();
+        header.put_u16(FORMAT_VERSION);
+        header.put_position(history.end());
+        header.put_sized(&history.encode());
+        header.put_sized(replies);
+
+        let checksum = self.file.seed;
+        let mut writer =
+            BlockWriter { draft: self, on_progress, block: Vec::new(), checksum, error: None };
+        writer.write_all(&header)?;
+        write_state(&mut writer)?;
+
+        if writer.block.len() == BLOCK_BYTES {
+            writer.end_block()?;
+        }
+        writer.end_block()
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        // The next start deletes a file that stays.
+        let _ = self.owner.files.vfs.remove(&self.file.path);
+        self.owner.sizes.drafts.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+struct BlockWriter<'a> {
+    draft: &'a mut Draft,
+    on_progress: OnProgress<'a>,
+    block: Vec<u8>,
+    checksum: u32,
+    /// A state may ignore an error, as a dropped `BufWriter` does, so the first one is repeated.
+    error: Option<String>,
+}
+
+impl BlockWriter<'_> {
+    fn end_block(&mut self) -> io::Result<()> {
+        if let Some(text) = &self.error {
+            return Err(io::Error::other(text.clone()));
+        }
+        self.checksum = crc32c::crc32c_append(self.checksum, &self.block);
+        let length = self.block.len();
+        self.block.put_u32(self.checksum);
+
+        let result = (self.on_progress)().and_then(|()| self.draft.append(&self.block));
+        self.error = result.as_ref().err().map(io::Error::to_string);
+        self.block.truncate(if result.is_ok() { 0 } else { length });
+        result
+    }
+}
+
+impl Write for BlockWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.block.len() == BLOCK_BYTES {
+            self.end_block()?;
+        }
+        let length = bytes.len().min(BLOCK_BYTES - self.block.len());
+        self.block.extend_from_slice(&bytes[..length]);
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl SegmentLog {
+    pub(crate) fn checkpoint_files(&self) -> CheckpointFiles {
+        let LogFiles { vfs, directory, partition, .. } = &self.files;
+        let files = LogFiles::new(vfs.clone(), directory, *partition);
+        CheckpointFiles { files, sizes: self.sizes.clone() }
+    }
+
+    /// The checkpoint that is not known to be damaged, whether or not it fits the log.
+    pub(crate) fn stored_checkpoint(&self) -> Option<Checkpoint> {
+        self.checkpoint
+    }
+
+    /// The checkpoint, if the log has all entries after it.
+    pub(crate) fn usable_checkpoint(&self) -> Option<Checkpoint> {
+        self.checkpoint.filter(|checkpoint| self.continues(checkpoint.position))
+    }
+
+    /// Whether the log has all entries after a position.
+    pub(crate) fn continues(&self, position: LogPosition) -> bool {
+        position.offset >= self.start().offset && self.tail.history.epochs.contains(position)
+    }
+
+    /// Whether a state can be built from the files of this replica.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.start().offset == Offset::ZERO || self.usable_checkpoint().is_some()
+    }
+
+    /// Reads the position of the checkpoint, if there is a file.
+    pub(crate) fn load_checkpoint(&mut self) -> io::Result<()> {
+        if !self.files.existing.contains(&LogFile::Checkpoint) {
+            return Ok(());
+        }
+        let bytes = self.files.size(LogFile::Checkpoint)?;
+        self.sizes.checkpoint.store(bytes, Ordering::Relaxed);
+
+        let file = self.checkpoint_files().open();
+        match catch_damage(file.and_then(|file| Ok(file.begin(&|| Ok(()))?.0)))? {
+            Ok(position) => self.checkpoint = Some(Checkpoint { position, bytes }),
+            Err(damage) => self.on_damaged_checkpoint(&damage),
+        }
+        Ok(())
+    }
+
+    /// Like [`load_checkpoint`](Self::load_checkpoint), for a file whose name may not be durable.
+    pub(crate) fn reload_checkpoint(&mut self) -> io::Result<()> {
+        self.files.sync_directory()?;
+        self.load_checkpoint()
+    }
+
+    /// The file stays until another checkpoint replaces it.
+    pub(crate) fn on_damaged_checkpoint(&mut self, damage: &io::Error) {
+        tracing::warn!("{damage}; the checkpoint is written or copied again");
+        self.checkpoint = None;
+    }
+
+    /// Makes a synced and verified draft the checkpoint. Returns the replaced file, whose blocks
+    /// are freed when it is dropped.
+    pub(crate) fn install_checkpoint(
+        &mut self,
+        draft: &Draft,
+        epochs: &Epochs,
+    ) -> io::Result<Option<CheckpointFile>> {
+        // A crash must not leave the log shorter than its checkpoint.
+        self.sync()?;
+        self.keep_checkpoint_outside(epochs)?;
+
+        let replaced = self.checkpoint_files().open().ok();
+        let renamed =
+            self.files.vfs.rename(&draft.file.path, &self.files.path(LogFile::Checkpoint));
+        renamed.map_err(|error| classify(&draft.file.path, error))?;
+        self.files.existing.insert(LogFile::Checkpoint);
+        self.sizes.checkpoint.store(draft.bytes, Ordering::Relaxed);
+
+        // No trim may rely on the new file before its name is durable.
+        self.checkpoint = None;
+        self.files.sync_directory()?;
+        self.checkpoint = Some(Checkpoint { position: epochs.end(), bytes: draft.bytes });
+        Ok(replaced)
+    }
+
+    /// A checkpoint with entries that are lost is [kept](super::kept) like those entries.
+    fn keep_checkpoint_outside(&mut self, epochs: &Epochs) -> io::Result<()> {
+        if self.checkpoint.is_none_or(|old| epochs.contains(old.position)) {
+            return Ok(());
+        }
+        self.note_kept_files(LogPosition::default());
+        self.files.keep(LogFile::Checkpoint)?;
+        self.checkpoint = None;
+        self.measure_other_files()
+    }
+
+    pub(crate) fn remove_checkpoint(&mut self) -> io::Result<()> {
+        self.keep_checkpoint_outside(&self.tail.history.epochs.clone())?;
+        self.files.remove(LogFile::Checkpoint)?;
+        self.checkpoint = None;
+        self.sizes.checkpoint.store(0, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Continues the log at its checkpoint, if that has a later epoch, or more of the same epoch.
+    pub(crate) fn skip_to_checkpoint(&mut self) -> io::Result<()> {
+        let file = self.checkpoint_files().open();
+        let Ok(history) = catch_damage(file.and_then(|file| Ok(file.read(&|| Ok(()))?.0)))? else {
+            return Ok(());
+        };
+        let position = history.end();
+        let end = self.tail.history.end();
+        if (position.last_epoch, position.offset) > (end.last_epoch, end.offset) {
+            self.set_next_history(history);
+            self.reset(position)?;
+        }
+        Ok(())
+    }
+
+    /// The stored blocks of the checkpoint from a position on. They are empty unless a block begins
+    /// there, and if they are damaged.
+    pub(crate) fn read_checkpoint_piece(&mut self, position: u64) -> io::Result<Bytes> {
+        let length = self.checkpoint.map_or(0, |checkpoint| checkpoint.bytes);
+        if position >= length || !position.is_multiple_of(STORED_BLOCK_BYTES) {
+            return Ok(Bytes::new());
+        }
+        match self.checkpoint_files().open().and_then(|file| file.read_piece(position)) {
+            Err(error) if is_damage(&error) => {
+                self.on_damaged_checkpoint(&error);
+                Ok(Bytes::new())
+            }
+            result => result,
+        }
+    }
+
+    /// Reads the next piece of the checkpoint, and returns its bytes, or 0 after the last one.
+    pub(crate) fn scrub_checkpoint(&mut self) -> io::Result<usize> {
+        let Some(current) = self.checkpoint else {
+            return Ok(0);
+        };
+
+        // A new checkpoint has just been read back, and the scrub would otherwise never end.
+        let (scrubbed, position) = self.checkpoint_scrub.take().unwrap_or((current, 0));
+        let bytes =
+            if scrubbed == current { self.read_checkpoint_piece(position)?.len() } else { 0 };
+        self.checkpoint_scrub = (bytes > 0).then_some((current, position + bytes as u64));
+        Ok(bytes)
+    }
+}

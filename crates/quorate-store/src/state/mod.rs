@@ -1,0 +1,533 @@
+//! The user's state of one replica, which is a cache of the replica's checkpoint and log.
+//!
+//! The log is replicated as in a plain store. A replica is *complete* if it can build its state:
+//! its log begins at 0, or contains the position of its [checkpoint](checkpoints).
+//!
+//! 1. **A state applies the committed entries that its own replica has synced.** It follows the log
+//!    by position, because a forced election reuses offsets. If its position leaves the log, the
+//!    state is dropped with its unfinished checkpoint.
+//! 2. **A reply or a read waits until the state has reached the request's position,** and that
+//!    position must still be in the log.
+//! 3. **No trim passes the checkpoint.** A follower skips to its leader's start only after it has
+//!    [copied](transfer) the leader's checkpoint, and then fetches all entries that the leader
+//!    keeps.
+//! 4. **An incomplete follower stays out of the ISR.** A follower whose state [lags](lag) joins
+//!    only if the leader needs it, or a rolling restart would elect leaders that must first
+//!    restore.
+//! 5. **A follower whose state has failed or keeps lagging copies newer checkpoints,** so that it
+//!    can still trim.
+//! 6. **An error or a panic drops the state, and never skips a command.** The replica restores the
+//!    state again after a pause. A leader hands over if an in-sync follower has applied more.
+//! 7. **The user's code runs only in [tasks](crate::tasks).** Restores take turns, leaders first.
+
+mod checkpoints;
+mod lag;
+mod replies;
+mod running;
+mod status;
+mod transfer;
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use quorate_broker::__private::store::{ReplicaAccess, StoreLink};
+use quorate_broker::replicas::{LogEntry, LogPosition, PartitionReplica, ReplicaLog};
+use quorate_metadata::PartitionId;
+use quorate_types::{Backoff, MonoTime, NodeId, Offset};
+
+use self::checkpoints::{Checkpoints, checkpoint_bytes};
+use self::running::{Captured, Failure, RestoreError, Restorer, Running};
+pub use self::status::StateProgress;
+use self::status::Status;
+use self::transfer::Transfer;
+use crate::log::{Checkpoint, SegmentLog};
+use crate::messages::{Body, Peer, Piece, PieceRequest, memory_of};
+use crate::requests::StoreError;
+use crate::round::{Query, Response, Round};
+use crate::tasks::{MAX_SILENCE, Patience, Task};
+use crate::turns::{Activity, Turn, Turns};
+use crate::user_state::StateConfig;
+use crate::writers::time_of_write;
+
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
+const MAX_RETRY_DELAY: Duration = Duration::from_mins(1);
+
+/// While nobody waits for a state, it gets its entries in few large tasks.
+const MAX_APPLY_DELAY: Duration = Duration::from_millis(500);
+
+/// Further entries wait in the log.
+const MAX_QUEUED_BYTES: usize = 1 << 20;
+
+const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
+const SCRATCH_CHECK_INTERVAL: Duration = Duration::from_secs(3);
+
+type Replica = PartitionReplica<SegmentLog>;
+
+/// What a state needs to know of its replica's role.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RoleView {
+    pub is_leader: bool,
+    /// The node that this replica follows.
+    pub leader: Option<NodeId>,
+    /// The end of the entries that may be applied. Their writers have been passed on as queries.
+    pub committed: Offset,
+    /// Whether the log has all that the leader has committed.
+    pub has_commits: bool,
+    /// The start of the leader, if the log must skip to it.
+    pub needed_start: Option<Offset>,
+    /// The first entry that a progressing follower lacks.
+    pub needed_by_copies: Offset,
+}
+
+#[derive(Debug)]
+enum Phase {
+    Missing,
+    /// The checkpoint is the one that was current when the task began.
+    Restoring(Task<Result<Running, RestoreError>>, Option<Checkpoint>),
+    Idle(Box<Running>),
+    Applying(Task<Applied>),
+}
+
+/// The result of a task that has applied entries.
+struct Applied {
+    responses: Vec<Response>,
+    result: Result<Box<Running>, Failure>,
+    captured: Option<io::Result<Captured>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct ReplicaState {
+    restorer: Restorer,
+    turns: Turns,
+    phase: Phase,
+    restore_turn: Option<Turn>,
+    pause: Backoff,
+    patience: Patience,
+    /// The end of what the running state has applied. `taken` also includes its task and the queue.
+    applied: Option<Offset>,
+    taken: LogPosition,
+    queue: Vec<LogEntry>,
+    queued_bytes: usize,
+    apply_at: Option<MonoTime>,
+    read_retry_at: MonoTime,
+    next_scratch_check: MonoTime,
+    queries: Vec<Query>,
+    piece_requests: Vec<(NodeId, PieceRequest)>,
+    status: Status,
+    checkpoints: Checkpoints,
+    transfer: Option<Transfer>,
+}
+
+impl ReplicaState {
+    pub(crate) fn new(
+        partition: PartitionId,
+        replica: &Replica,
+        config: &StateConfig,
+        turns: Turns,
+    ) -> ReplicaState {
+        let (directory, files) =
+            (replica.directory().path().into(), replica.log().checkpoint_files());
+        ReplicaState {
+            restorer: Restorer { config: config.clone(), partition, directory, files },
+            turns,
+            phase: Phase::Missing,
+            restore_turn: None,
+            pause: Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY),
+            patience: Patience::default(),
+            applied: None,
+            taken: LogPosition::default(),
+            queue: Vec::new(),
+            queued_bytes: 0,
+            apply_at: None,
+            read_retry_at: MonoTime::ZERO,
+            next_scratch_check: MonoTime::ZERO,
+            queries: Vec::new(),
+            piece_requests: Vec::new(),
+            status: Status::default(),
+            checkpoints: Checkpoints::new(config),
+            transfer: None,
+        }
+    }
+
+    /// How the state is doing, as of the last round.
+    pub(crate) fn status(&self) -> &Status {
+        &self.status
+    }
+
+    /// Rule 3.
+    pub(crate) fn skip_limit(&self, replica: &Replica, round: &Round) -> Offset {
+        self.transfer.as_ref().map_or(Offset::ZERO, |it| it.skip_limit(replica, round))
+    }
+
+    pub(crate) fn on_piece_request(&mut self, from: NodeId, request: PieceRequest) {
+        self.piece_requests.retain(|(follower, _)| *follower != from);
+        self.piece_requests.push((from, request));
+    }
+
+    pub(crate) fn on_piece(&mut self, from: NodeId, piece: Option<Piece>) {
+        if let Some(transfer) = self.transfer.as_mut().filter(|it| it.leader == from) {
+            transfer.on_response(piece);
+        }
+    }
+
+    pub(crate) fn take_queries(&mut self, round: &mut Round) {
+        self.queries.append(&mut round.queries);
+    }
+
+    /// Drops the state, and refuses all who wait for it.
+    pub(crate) fn stop(&mut self, replica: &Replica, round: &mut Round) {
+        self.drop_state(round);
+        self.transfer.take().iter_mut().for_each(|transfer| transfer.cancel(round));
+        self.take_queries(round);
+        for query in self.queries.drain(..) {
+            round.fail(&query.caller, StoreError::Unavailable);
+        }
+        self.status = Status::default();
+        StoreLink(replica.directory()).report_state(round.partition, None);
+    }
+
+    /// Does all that has become possible. Returns how far the log may be trimmed.
+    pub(crate) fn advance(
+        &mut self,
+        replica: &mut Replica,
+        role: RoleView,
+        round: &mut Round,
+    ) -> Offset {
+        self.take_queries(round);
+        self.serve_pieces(replica, round);
+        self.copy_checkpoint(replica, role, round);
+
+        // Rule 1 comes before any result counts, and again for a state that has just been restored.
+        self.check_position(replica.log(), round);
+        let silence = self.poll_task(replica, round);
+        self.check_position(replica.log(), round);
+
+        if self.patience.gives_up(silence.max(self.checkpoints.poll_task(round))) {
+            self.fail(self.applied, &io::Error::other("it makes no progress"), round);
+        }
+        self.checkpoints.install(replica, round);
+        self.begin_restore(replica, role, round);
+        let end = role.committed.min(replica.log().synced_end().unwrap_or_default());
+        self.take_entries(replica, end, round);
+
+        self.status.is_hung = silence >= MAX_SILENCE;
+        self.status.has_failed_checkpoint = self.checkpoints.has_failed();
+        self.status.update(replica, self.applied, end, role.has_commits, round);
+        self.check_queries(replica.log(), round);
+        self.begin_apply(replica, role.is_leader, round);
+
+        // The entries of a replica that can only wait for a checkpoint must not keep that one out.
+        let is_useless =
+            role.leader.is_some() && self.applied.is_none() && !replica.log().is_complete();
+        let limit = self.checkpoints.trim_limit(replica, role, &self.restorer.config, round);
+        if is_useless && !role.has_commits && replica.directory().is_out_of_space() {
+            end
+        } else {
+            limit
+        }
+    }
+
+    fn check_position(&mut self, log: &SegmentLog, round: &mut Round) {
+        let Some(applied) = self.applied else {
+            return;
+        };
+        if applied < log.start().offset || !log.continues(self.taken) {
+            tracing::info!("the log of {} does not continue its state any more", round.partition);
+            self.drop_state(round);
+        }
+    }
+
+    fn drop_state(&mut self, round: &mut Round) {
+        match std::mem::replace(&mut self.phase, Phase::Missing) {
+            Phase::Missing => {}
+            Phase::Restoring(task, _) => task.cancel(round),
+            Phase::Idle(running) => round.discard(running),
+            Phase::Applying(task) => task.cancel(round),
+        }
+        (self.restore_turn, self.applied, self.apply_at) = (None, None, None);
+        (self.queue, self.queued_bytes) = (Vec::new(), 0);
+        self.checkpoints.on_state_dropped(round);
+    }
+
+    /// Rule 6.
+    fn fail(&mut self, offset: Option<Offset>, cause: &dyn std::error::Error, round: &mut Round) {
+        let place = offset.map_or("in its restore".to_owned(), |at| format!("at offset {at}"));
+        tracing::error!("the state of {} has failed {place}: {cause}", round.partition);
+        self.checkpoints.abandon(round);
+        self.drop_state(round);
+        self.pause.on_failure(round.now);
+        self.status.on_failure(offset);
+    }
+
+    /// Takes the result of the state's task, or returns how long that task has made no progress.
+    fn poll_task(&mut self, replica: &mut Replica, round: &mut Round) -> Duration {
+        let silence = match &mut self.phase {
+            Phase::Missing | Phase::Idle(_) => Duration::ZERO,
+            Phase::Restoring(task, checkpoint) => match task.take_result() {
+                Some(result) => {
+                    let is_current = *checkpoint == replica.log().stored_checkpoint();
+                    self.on_restored(result, is_current.then(|| replica.log_mut()), round);
+                    Duration::ZERO
+                }
+                None => task.watch(round),
+            },
+            Phase::Applying(task) => match task.take_result() {
+                Some(applied) => {
+                    self.on_applied(applied, round);
+                    Duration::ZERO
+                }
+                None => task.watch(round),
+            },
+        };
+        if silence >= MAX_SILENCE {
+            self.restore_turn = None;
+            self.checkpoints.abandon(round);
+        }
+        silence
+    }
+
+    /// `log` is `None` if its checkpoint is not the one that was restored.
+    fn on_restored(
+        &mut self,
+        result: Result<Running, RestoreError>,
+        log: Option<&mut SegmentLog>,
+        round: &mut Round,
+    ) {
+        (self.phase, self.restore_turn) = (Phase::Missing, None);
+        match (result, log) {
+            (Ok(running), _) => {
+                self.taken = running.position();
+                self.applied = Some(self.taken.offset);
+                self.next_scratch_check = round.now;
+                self.phase = Phase::Idle(Box::new(running));
+            }
+            (Err(RestoreError::Damaged(damage)), Some(log)) => {
+                log.on_damaged_checkpoint(&damage);
+                self.fail(None, &damage, round);
+            }
+            (Err(error), _) => self.fail(None, &error, round),
+        }
+    }
+
+    fn on_applied(&mut self, applied: Applied, round: &mut Round) {
+        round.responses.extend(applied.responses);
+        self.phase = Phase::Missing;
+        match applied.result {
+            Ok(running) => {
+                self.applied = Some(running.position().offset);
+                self.phase = Phase::Idle(running);
+                if !self.status.has_failed() {
+                    self.pause.reset();
+                }
+            }
+            Err(Failure { offset, error }) => self.fail(Some(offset), &error, round),
+        }
+        if let Some(captured) = applied.captured {
+            self.checkpoints.on_captured(captured, &self.restorer, round);
+        }
+    }
+
+    fn begin_restore(&mut self, replica: &mut Replica, role: RoleView, round: &mut Round) {
+        if !matches!(self.phase, Phase::Missing) {
+            return;
+        }
+        let turn = self.restore_turn.take();
+        if round.now < self.pause.retry_at() {
+            return round.wake_at(self.pause.retry_at());
+        }
+
+        // No follower can help a leader, but its disk may have recovered.
+        if role.is_leader && !replica.log().is_complete() {
+            if !round.is_in_job() {
+                return round.request_job();
+            }
+            let _ = replica.call_log(SegmentLog::reload_checkpoint);
+            if !replica.log().is_complete() {
+                let cause = io::Error::other("its log is trimmed, and it has no usable checkpoint");
+                self.fail(None, &cause, round);
+                return round.wake_at(self.pause.retry_at());
+            }
+        }
+        let log = replica.log();
+        if !log.is_complete() || awaits_entries(log, role) {
+            return;
+        }
+
+        let turn = turn.filter(|turn| turn.is_urgent == role.is_leader || turn.is_granted());
+        let request = || self.turns.request(Activity::Restore, round.partition, role.is_leader);
+        if self.restore_turn.insert(turn.unwrap_or_else(request)).is_granted() {
+            let (restorer, checkpoint) = (self.restorer.clone(), log.usable_checkpoint());
+            let task = Task::spawn(round, move |progress| {
+                let file = checkpoint.map(|_| restorer.files.open()).transpose();
+                restorer.restore(file.map_err(RestoreError::of_file)?.as_ref(), progress)
+            });
+            self.phase = Phase::Restoring(task, checkpoint);
+        }
+    }
+
+    /// Queues the entries up to `end`. Usually they are still in the log's memory.
+    fn take_entries(&mut self, replica: &mut Replica, end: Offset, round: &mut Round) {
+        while self.applied.is_some()
+            && self.taken.offset < end
+            && self.queued_bytes < MAX_QUEUED_BYTES
+        {
+            let from = self.taken.offset;
+            let is_in_memory = replica.log().has_in_memory(from);
+            if round.now < self.read_retry_at {
+                return round.wake_at(self.read_retry_at);
+            }
+            if !is_in_memory && !round.is_in_job() {
+                return round.request_job();
+            }
+
+            // A damaged entry is mended meanwhile.
+            let max_bytes = if is_in_memory { usize::MAX } else { MAX_QUEUED_BYTES };
+            let Ok(mut entries) = replica.call_log(|log| log.read(from, max_bytes)) else {
+                self.read_retry_at = round.now + READ_RETRY_DELAY;
+                continue;
+            };
+            entries.retain(|entry| entry.end <= end);
+
+            let (first, last) = entries.first().zip(entries.last()).expect("a log has its entries");
+            let time = time_of_write(&first.data).map_or(round.wall, |time| time.min(round.wall));
+            self.checkpoints.on_entry(memory_of(&entries), time);
+            self.taken = LogPosition::after(last);
+            self.queued_bytes += memory_of(&entries);
+            self.queue.append(&mut entries);
+        }
+    }
+
+    /// Refuses the queries that the state will not reach, or not soon.
+    fn check_queries(&mut self, log: &SegmentLog, round: &mut Round) {
+        let is_available = self.status.is_available();
+        let can_be_served = |query: &Query| {
+            is_available || (self.applied.is_some() && query.position.offset <= self.taken.offset)
+        };
+        self.queries.retain(|query| {
+            let error = match () {
+                () if query.caller.has_given_up() => StoreError::TimedOut,
+                () if !log.history().epochs.contains(query.position) => StoreError::LeaderChanged,
+                () if !can_be_served(query) => StoreError::StateUnavailable,
+                () => return true,
+            };
+            round.fail(&query.caller, error);
+            false
+        });
+    }
+
+    fn begin_apply(&mut self, replica: &Replica, is_leader: bool, round: &mut Round) {
+        if !matches!(self.phase, Phase::Idle(_)) {
+            return;
+        }
+        let end = self.taken.offset;
+        let limits = (&self.restorer.config, &self.turns);
+        let capture_at = self.checkpoints.begin(replica, end, limits, round).then_some(round.wall);
+        let mut queries =
+            Vec::from_iter(self.queries.extract_if(.., |it| it.position.offset <= end));
+
+        let is_first = self.next_scratch_check == round.now;
+        if queries.is_empty() && capture_at.is_none() && !is_first {
+            if self.queue.is_empty() {
+                return;
+            }
+            let at = *self.apply_at.get_or_insert(round.now + MAX_APPLY_DELAY);
+            if !is_leader && round.now < at && self.queued_bytes < MAX_QUEUED_BYTES / 4 {
+                return round.wake_at(at);
+            }
+        }
+
+        let Phase::Idle(mut running) = std::mem::replace(&mut self.phase, Phase::Missing) else {
+            unreachable!("the state is idle");
+        };
+        let entries = std::mem::take(&mut self.queue);
+        (self.queued_bytes, self.apply_at) = (0, None);
+        queries.sort_by_key(|query| query.position.offset);
+        let sizes = (self.next_scratch_check <= round.now).then(|| {
+            self.next_scratch_check = round.now + SCRATCH_CHECK_INTERVAL;
+            replica.log().sizes().clone()
+        });
+
+        self.phase = Phase::Applying(Task::spawn(round, move |progress| {
+            let (mut queries, mut responses) = (VecDeque::from(queries), Vec::new());
+            let result = running.apply(&entries, &mut queries, &mut responses, progress);
+            let refusal = |query: Query| (query.caller.number(), Err(StoreError::StateUnavailable));
+            responses.extend(queries.into_iter().map(refusal));
+            sizes.inspect(|sizes| sizes.scratch.store(running.scratch_bytes(), Ordering::Relaxed));
+
+            match result.and_then(|()| capture_at.map(|now| running.capture(now)).transpose()) {
+                Ok(captured) => Applied { responses, result: Ok(running), captured },
+                Err(failure) => Applied { responses, result: Err(failure), captured: None },
+            }
+        }));
+    }
+
+    fn serve_pieces(&mut self, replica: &mut Replica, round: &mut Round) {
+        if !self.piece_requests.is_empty() && !round.is_in_job() {
+            return round.request_job();
+        }
+        for (follower, request) in std::mem::take(&mut self.piece_requests) {
+            let piece = transfer::read_piece(replica, request);
+            match piece {
+                Some(_) => self.checkpoints.on_transfer(round.now),
+                None => self.checkpoints.on_requested(request.min_offset),
+            }
+            round.send(Peer::Follower(follower), Body::Piece(piece), true);
+        }
+    }
+
+    /// Rules 3 and 5.
+    fn copy_checkpoint(&mut self, replica: &mut Replica, role: RoleView, round: &mut Round) {
+        if self.transfer.as_ref().map(|transfer| transfer.leader) != role.leader {
+            self.transfer.iter_mut().for_each(|transfer| transfer.cancel(round));
+            self.transfer = role.leader.map(Transfer::new);
+        }
+        let needed = self.needed_checkpoint(replica.log(), role);
+        let Some(transfer) = &mut self.transfer else {
+            return;
+        };
+
+        if transfer.advance(replica, needed, (role, &self.restorer, &self.turns), round) {
+            self.drop_state(round);
+            self.pause.reset();
+        }
+
+        // A full follower has given up its entries, and now needs the room of their checkpoint.
+        // A copied one precedes the log only until the log is reset, after a forced election.
+        let (log, copied) = (replica.log(), self.transfer.as_ref().map(|it| it.installed));
+        let own =
+            log.stored_checkpoint().map(|it| it.position.offset).filter(|end| Some(*end) != copied);
+        if own.is_some_and(|end| end < log.start().offset) {
+            if !round.is_in_job() {
+                return round.request_job();
+            }
+            let _ = replica.call_log(SegmentLog::remove_checkpoint);
+        }
+    }
+
+    /// The least offset of the checkpoint that this follower should copy, if it should.
+    fn needed_checkpoint(&self, log: &SegmentLog, role: RoleView) -> Option<Offset> {
+        let installed = self.transfer.as_ref()?.installed;
+        if let Some(start) = role.needed_start {
+            return (start > installed).then_some(start);
+        }
+        if !log.is_complete() {
+            let is_needed = self.applied.is_none() && !awaits_entries(log, role);
+            return is_needed.then(|| log.start().offset);
+        }
+        if !role.has_commits || !self.status.is_stuck() {
+            return None;
+        }
+
+        let saved = log.usable_checkpoint().unwrap_or_default().position.offset;
+        let own = saved.max(self.applied.unwrap_or_default());
+        let is_worth_it = log.bytes_from(own) > 2 * checkpoint_bytes(log, &self.restorer.config);
+        is_worth_it.then_some(own + 1)
+    }
+}
+
+/// Whether a follower is still fetching the entries up to its checkpoint.
+fn awaits_entries(log: &SegmentLog, role: RoleView) -> bool {
+    !role.has_commits && log.stored_checkpoint().is_some_and(|it| it.position.offset > log.end())
+}

@@ -1,0 +1,89 @@
+//! The user's state as the core sees it, without its type.
+
+use std::any::Any;
+use std::fmt;
+use std::io::{self, Read, Write};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::requests::Entry;
+
+/// Writes a state as it was when this value was made.
+pub type CheckpointWriter = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
+
+/// The state of one replica. The core calls it only in jobs, and contains its panics.
+pub trait AnyState: Any + Send {
+    /// Executes a command, and returns the reply.
+    fn apply(&mut self, command: &Entry) -> io::Result<Bytes>;
+
+    /// Captures the state. The next call comes only after the result has run or was dropped.
+    fn checkpoint(&mut self) -> io::Result<CheckpointWriter>;
+
+    /// The size of the state's own files.
+    fn scratch_bytes(&self) -> u64 {
+        0
+    }
+}
+
+/// Builds the states of a node.
+pub trait StateFactory: Send + Sync {
+    /// A state for a replica in this log directory, which is empty if there is no checkpoint.
+    fn restore(
+        &self,
+        directory: &Path,
+        checkpoint: Option<&mut dyn Read>,
+    ) -> io::Result<Box<dyn AnyState>>;
+
+    /// Removes what the states of an earlier process have left in a log directory.
+    fn clear_scratch(&self, _directory: &Path) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Gives each replica of a node a state.
+#[derive(Clone)]
+pub struct StateConfig {
+    pub(crate) factory: Arc<dyn StateFactory>,
+    /// A smaller checkpoint counts as this large, when it is compared with the entries.
+    pub min_checkpoint_bytes: u64,
+    /// The least time between two checkpoints of a replica.
+    pub min_checkpoint_interval: Duration,
+}
+
+impl StateConfig {
+    /// The usual limits.
+    pub fn new(factory: impl StateFactory + 'static) -> StateConfig {
+        StateConfig {
+            factory: Arc::new(factory),
+            min_checkpoint_bytes: 1 << 20,
+            min_checkpoint_interval: Duration::from_secs(10),
+        }
+    }
+}
+
+impl fmt::Debug for StateConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StateConfig").finish_non_exhaustive()
+    }
+}
+
+type ReadFunction = dyn FnOnce(&dyn AnyState) + Send;
+
+/// A function that looks at a state, and delivers its own result.
+pub struct StateRead(pub(crate) Box<ReadFunction>);
+
+impl StateRead {
+    /// The function runs in a job, or not at all.
+    pub fn new(read: impl FnOnce(&dyn AnyState) + Send + 'static) -> StateRead {
+        StateRead(Box::new(read))
+    }
+}
+
+impl fmt::Debug for StateRead {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("StateRead")
+    }
+}

@@ -1,0 +1,222 @@
+//! A state for each partition, which the store applies, checkpoints and copies.
+
+use std::any::Any;
+use std::fmt;
+use std::io::{self, Read, Write};
+use std::marker::PhantomData;
+use std::panic::{self, AssertUnwindSafe};
+use std::path::Path;
+
+use bytes::Bytes;
+use quorate_metadata::PartitionId;
+use quorate_runtime::StartError;
+use quorate_store::{AnyState, StateConfig, StateRead, StoreRequest, StoreResponse};
+use tokio::sync::oneshot;
+
+use super::scratch::{Factory, WithScratch};
+use super::start::start_boxed;
+use super::{Entry, Freshness, ReplicaProgress, Store, StoreConfig, StoreError, Token, WriteId};
+use crate::{BrokerSpec, RunningBroker};
+
+/// The state of one replica: the result of all commands of its partition, in their order.
+///
+/// The state is only a cache. The store keeps the commands and the checkpoints durable, and builds
+/// the state anew at each start, so you need neither syncs nor a recovery. All methods run on
+/// threads that may block. Code that makes no progress for 30 s counts as failed.
+///
+/// `PartitionStateSuite` (feature `conformance`) tests an implementation.
+pub trait PartitionState: Sized + Send + 'static {
+    /// Builds the state from what a [`CheckpointJob`] has written, or else the empty state.
+    /// `scratch` is an empty directory for the state's own files, which is deleted with the state.
+    ///
+    /// The store also calls this method to verify each new checkpoint, so two states of one
+    /// partition can exist at once.
+    ///
+    /// # Errors
+    /// The store tries again after a pause. A checkpoint that cannot be restored replaces nothing.
+    fn restore(scratch: &Path, checkpoint: Option<&mut dyn Read>) -> io::Result<Self>;
+
+    /// Executes a committed command, and returns its reply. The result may depend only on the state
+    /// and on `command`: use [`Entry::time`] as your clock, and no randomness or order of a
+    /// `HashMap`. Refuse a bad command with a reply, because no command is ever skipped.
+    ///
+    /// # Errors
+    /// Only for a fault of this machine. After an error or a panic, the store drops the state,
+    /// restores it, and applies the same command again.
+    fn apply(&mut self, command: &Entry) -> io::Result<Bytes>;
+
+    /// Captures the state quickly, for example as a clone of a persistent map, because commands
+    /// wait meanwhile. The job writes the capture while later commands are applied. A state has one
+    /// job at a time.
+    ///
+    /// # Errors
+    /// The log then keeps its entries until a later checkpoint succeeds.
+    fn checkpoint(&mut self) -> io::Result<impl CheckpointJob + use<Self>>;
+}
+
+/// A closure that writes a captured [state](PartitionState). The writer is buffered.
+pub trait CheckpointJob: FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static {}
+
+impl<F: FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static> CheckpointJob for F {}
+
+/// The replicas of one node, each with a state. Clones share them, but do not keep the node
+/// running. Requests have the limits of a [`Store`].
+///
+/// ```
+/// use std::io::{self, Read, Write};
+/// use std::path::Path;
+///
+/// use bytes::Bytes;
+/// use quorate::routing::{Retry, Routes};
+/// use quorate::store::{CheckpointJob, Entry, Freshness, PartitionState, States};
+/// use quorate::store::{StoreConfig, WriteIds};
+/// use quorate::{BrokerSpec, ControllerSpec, NodeId};
+/// # use quorate::protocol::messages::{CreateTopicsRequest, create_topics::CreatableTopic};
+///
+/// struct Counter(u64);
+///
+/// impl PartitionState for Counter {
+///     fn restore(_scratch: &Path, checkpoint: Option<&mut dyn Read>) -> io::Result<Counter> {
+///         let mut bytes = [0; 8];
+///         checkpoint.map_or(Ok(()), |reader| reader.read_exact(&mut bytes))?;
+///         Ok(Counter(u64::from_be_bytes(bytes)))
+///     }
+///
+///     fn apply(&mut self, _command: &Entry) -> io::Result<Bytes> {
+///         self.0 += 1;
+///         Ok(self.0.to_string().into())
+///     }
+///
+///     fn checkpoint(&mut self) -> io::Result<impl CheckpointJob + use<>> {
+///         let count = self.0;
+///         Ok(move |writer: &mut dyn Write| writer.write_all(&count.to_be_bytes()))
+///     }
+/// }
+///
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let directory = tempfile::tempdir()?;
+/// # let data = directory.path();
+/// # let controller = ControllerSpec::standalone(data.join("1"), "127.0.0.1:0")?.start().await?;
+/// # let controllers = controller.address().to_string();
+/// let spec = BrokerSpec::new(NodeId(11), data.join("11"), &controllers)?.with_address("me:7311");
+/// let (states, broker) = States::<Counter>::start(spec, StoreConfig::new("127.0.0.1:0")?).await?;
+/// # let topic = CreatableTopic {
+/// #     name: "visits".into(), num_partitions: 1, replication_factor: 1, ..Default::default()
+/// # };
+/// # let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
+/// # quorate::client::Client::connect(&controllers).await?.send_to_controller(&request).await?;
+///
+/// let routes = Routes::follow(&controllers).await?;
+/// let id = WriteIds::new().next_id();
+/// let submit = routes.call("visits", 0, async |route| {
+///     Retry::if_retriable(states.submit(route.partition(), id, "count").await)
+/// });
+/// let (token, reply) = submit.await??;
+/// assert_eq!(reply, "1");
+///
+/// let (_, count) = states.read(token.partition, Freshness::Latest, |counter| counter.0).await?;
+/// assert_eq!(count, 1);
+/// broker.shutdown().await?;
+/// # Ok(()) }
+/// ```
+pub struct States<S> {
+    store: Store,
+    state: PhantomData<fn() -> S>,
+}
+
+impl<S: PartitionState> States<S> {
+    /// Like [`Store::start`], for a node on which every replica of every topic has a state. The
+    /// states are restored in the background.
+    ///
+    /// # Errors
+    /// As [`Store::start`]. Also if a log directory has the logs of a [`Store`].
+    pub async fn start(
+        spec: BrokerSpec,
+        config: StoreConfig,
+    ) -> Result<(States<S>, RunningBroker), StartError> {
+        let states = StateConfig::new(Factory::<S>::default());
+        let (store, broker) = start_boxed(spec, config, Some(states)).await?;
+        Ok((States { store, state: PhantomData }, broker))
+    }
+
+    /// Commits a command in a partition that this node leads, and returns its token and the state's
+    /// reply.
+    ///
+    /// Retry with the same id and the same partition, on whichever node leads by then. The command
+    /// is applied only once, and the retry gets the first reply. A partition keeps the last reply
+    /// of each writer for five minutes, up to 256 KiB each and 1 MiB in all.
+    ///
+    /// # Errors
+    /// [`StoreError::AlreadyApplied`] if the command has taken effect, but its reply is gone.
+    /// [`StoreError::StateUnavailable`], and the errors of [`Store::write`].
+    pub async fn submit(
+        &self,
+        partition: PartitionId,
+        id: WriteId,
+        command: impl Into<Bytes>,
+    ) -> Result<(Token, Bytes), StoreError> {
+        match self.store.call_write(partition, id, command.into()).await? {
+            StoreResponse::Applied(token, reply) => Ok((token, reply)),
+            other => unreachable!("a command has ended with {other:?}"),
+        }
+    }
+
+    /// Calls `read` with the state, once that is as fresh as you demand. Returns the token of the
+    /// last command that the state had applied, and the result.
+    ///
+    /// The partition's commands wait during the call, so capture what you need and return. A panic
+    /// continues in your task, and leaves the state running.
+    ///
+    /// # Errors
+    /// [`StoreError::UnknownToken`], or an error that is [retriable](StoreError::is_retriable).
+    pub async fn read<T: Send + 'static>(
+        &self,
+        partition: PartitionId,
+        freshness: Freshness,
+        read: impl FnOnce(&S) -> T + Send + 'static,
+    ) -> Result<(Option<Token>, T), StoreError> {
+        let (sender, mut result) = oneshot::channel();
+        let read = StateRead::new(move |state: &dyn AnyState| {
+            let state: &WithScratch<S> = (state as &dyn Any).downcast_ref().expect("one type");
+            let _ = sender.send(panic::catch_unwind(AssertUnwindSafe(|| read(&state.state))));
+        });
+
+        let response = self.store.call(partition, 0, StoreRequest::ReadState(freshness, read));
+        match (response.await?, result.try_recv()) {
+            (StoreResponse::StateRead(token), Ok(Ok(value))) => Ok((token, value)),
+            (_, Ok(Err(payload))) => panic::resume_unwind(payload),
+            (other, _) => unreachable!("a read has ended with {other:?}"),
+        }
+    }
+
+    /// As [`Store::next`]. Old commands are trimmed, so begin with the token of a
+    /// [`read`](Self::read).
+    ///
+    /// # Errors
+    /// As [`Store::next`].
+    pub async fn next(
+        &self,
+        partition: PartitionId,
+        after: Option<Token>,
+    ) -> Result<Vec<Entry>, StoreError> {
+        self.store.next(partition, after).await
+    }
+
+    /// As [`Store::progress`].
+    pub fn progress(&self) -> Vec<ReplicaProgress> {
+        self.store.progress()
+    }
+}
+
+impl<S> Clone for States<S> {
+    fn clone(&self) -> States<S> {
+        States { store: self.store.clone(), state: PhantomData }
+    }
+}
+
+impl<S> fmt::Debug for States<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("States").finish_non_exhaustive()
+    }
+}

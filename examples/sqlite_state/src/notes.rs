@@ -1,0 +1,85 @@
+//! One SQLite database for each partition, with the notes of one tenant.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use quorate::store::{CheckpointJob, Entry, PartitionState};
+use rusqlite::Connection;
+
+/// The store keeps everything durable, so the database needs no syncs.
+const SETUP: &str = "
+    PRAGMA journal_mode = WAL;
+    PRAGMA synchronous = OFF;
+    CREATE TABLE IF NOT EXISTS notes (id INTEGER PRIMARY KEY, written_at INTEGER, text TEXT)";
+
+pub struct Notes {
+    database: Connection,
+    path: PathBuf,
+}
+
+impl PartitionState for Notes {
+    fn restore(scratch: &Path, checkpoint: Option<&mut dyn Read>) -> io::Result<Notes> {
+        let path = scratch.join("notes.db");
+        if let Some(reader) = checkpoint {
+            io::copy(reader, &mut File::create(&path)?)?;
+        }
+
+        let database = Connection::open(&path).map_err(io::Error::other)?;
+        database.execute_batch(SETUP).map_err(io::Error::other)?;
+        Ok(Notes { database, path })
+    }
+
+    /// A command is the text of a note, and the reply is its id. Clients send no SQL, because
+    /// `random()` or `date('now')` would differ between the replicas.
+    fn apply(&mut self, command: &Entry) -> io::Result<Bytes> {
+        let Ok(text) = str::from_utf8(&command.data) else {
+            return Ok("refused: a note is UTF-8".into());
+        };
+        let insert = "INSERT INTO notes (written_at, text) VALUES (?1, ?2)";
+        self.database.execute(insert, (command.time.0, text)).map_err(io::Error::other)?;
+        Ok(self.database.last_insert_rowid().to_string().into())
+    }
+
+    fn checkpoint(&mut self) -> io::Result<impl CheckpointJob + use<>> {
+        let reader = self.freeze_file().map_err(io::Error::other)?;
+        let path = self.path.clone();
+        Ok(move |writer: &mut dyn Write| {
+            io::copy(&mut File::open(path)?, writer)?;
+            drop(reader);
+            Ok(())
+        })
+    }
+}
+
+impl Notes {
+    /// Moves all changes from SQLite's write-ahead log into the database file. Later changes stay
+    /// in that log for as long as the returned connection reads.
+    fn freeze_file(&self) -> anyhow::Result<Connection> {
+        let flush = "PRAGMA wal_checkpoint(TRUNCATE)";
+        let is_busy: bool = self.database.query_row(flush, (), |row| row.get(0))?;
+        anyhow::ensure!(!is_busy, "a reader holds up the write-ahead log");
+
+        let reader = Connection::open(&self.path)?;
+        reader.execute_batch("BEGIN")?;
+        reader.query_row("SELECT count(*) FROM sqlite_schema", (), |_| Ok(()))?;
+        Ok(reader)
+    }
+
+    pub fn search(&self, word: &str) -> rusqlite::Result<Vec<String>> {
+        let query = "SELECT text FROM notes WHERE instr(text, ?1) ORDER BY id";
+        self.database.prepare(query)?.query_map([word], |row| row.get(0))?.collect()
+    }
+}
+
+#[test]
+fn the_notes_pass_the_suite() {
+    // These are enough pages that SQLite would move them into the file during a checkpoint.
+    let commands = (0..30).map(|number| format!("note {number} {}", ".".repeat(200_000)));
+    let view =
+        |notes: &Notes| Vec::from_iter(notes.search("note").unwrap().iter().map(String::len));
+
+    let directory = tempfile::tempdir().unwrap();
+    quorate::store::PartitionStateSuite::new(directory.path(), commands, view).run().unwrap();
+}
