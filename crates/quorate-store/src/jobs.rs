@@ -9,18 +9,22 @@ use quorate_broker::__private::store::WatchedWork;
 use quorate_metadata::PartitionId;
 use quorate_types::{DirectoryId, MonoTime, TopicId};
 
-use crate::log::{FinishedSync, LogSync};
+use crate::log::{Appended, FinishedSync, LogSync};
 use crate::replica::{Input, StoreReplica};
 use crate::round::{Round, Work};
 use crate::scrub::{FinishedStep, ScrubStep};
+use crate::syncs::{SegmentFlush, SharedSync};
 use crate::watermarks::Watermarks;
 
-/// The most jobs of logs that run at once, and the most jobs of states. Each needs a thread, and
-/// may keep a file open.
+/// The most jobs that run at once for the logs, for the states, and for the flushes of a journal.
+/// Each needs a thread, and may keep a file open.
 pub const MAX_JOBS: usize = 256;
 
 /// A topic whose files hang must leave threads to the other topics.
-const MAX_JOBS_PER_TOPIC: usize = 64;
+pub(crate) const MAX_JOBS_PER_TOPIC: usize = 64;
+
+/// No commit waits for a flush, which must leave the disk to the commits.
+pub(crate) const MAX_FLUSHES_PER_TOPIC: usize = 4;
 
 /// The entries of a topic's waiting syncs are in memory, also after their requests have timed out.
 const MAX_WAITING_BYTES: usize = 64 << 20;
@@ -37,6 +41,8 @@ pub struct StoreJob {
 #[derive(Debug)]
 pub(crate) enum Job {
     Sync(PartitionId, LogSync),
+    SharedSync(SharedSync),
+    SegmentFlush(SegmentFlush),
     Round(Arc<Mutex<StoreReplica>>, Vec<Input>, Box<Round>),
     Flush(Arc<Watermarks>),
     Scrub(ScrubStep),
@@ -53,6 +59,8 @@ pub struct StoreJobResult {
 #[derive(Debug)]
 pub(crate) enum JobResult {
     Sync(PartitionId, io::Result<FinishedSync>),
+    SharedSync(DirectoryId, Appended),
+    SegmentFlush(SegmentFlush, io::Result<()>),
     Round(Box<Round>),
     Flush(DirectoryId),
     Scrub(FinishedStep),
@@ -65,15 +73,16 @@ impl Job {
             Job::Sync(partition, _) | Job::State(partition, _) => Some(*partition),
             Job::Round(_, _, round) => Some(round.partition),
             Job::Scrub(step) => Some(step.position.partition),
-            Job::Flush(_) => None,
+            Job::SegmentFlush(flush) => Some(flush.partition),
+            Job::Flush(_) | Job::SharedSync(_) => None,
         }
     }
 }
 
 impl StoreJob {
-    /// Whether the job only writes and syncs a log's new entries.
+    /// Whether the job only writes and syncs new entries.
     pub fn is_sync(&self) -> bool {
-        matches!(self.job, Job::Sync(..))
+        matches!(self.job, Job::Sync(..) | Job::SharedSync(_) | Job::SegmentFlush(_))
     }
 
     /// Whether the job works for a replica's state, and holds no lock.
@@ -91,6 +100,13 @@ impl StoreJob {
         let _watched = self.watched;
         let result = match self.job {
             Job::Sync(partition, sync) => JobResult::Sync(partition, sync.run()),
+            Job::SharedSync(SharedSync { journal, file, syncs }) => {
+                JobResult::SharedSync(journal.directory.id(), journal.append(&file, syncs))
+            }
+            Job::SegmentFlush(flush) => {
+                let result = flush.run();
+                JobResult::SegmentFlush(flush, result)
+            }
             Job::Round(replica, inputs, mut round) => {
                 replica.lock().run(inputs, &mut round);
                 JobResult::Round(round)
@@ -110,8 +126,9 @@ impl StoreJob {
 }
 
 /// The jobs of the replicas that wait for their turn, and the number of those that run.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct JobQueue {
+    max_per_topic: usize,
     topics: BTreeMap<TopicId, TopicJobs>,
     last_topic: Option<TopicId>,
     running: usize,
@@ -126,6 +143,10 @@ struct TopicJobs {
 }
 
 impl JobQueue {
+    pub(crate) fn new(max_per_topic: usize) -> JobQueue {
+        JobQueue { max_per_topic, topics: BTreeMap::new(), last_topic: None, running: 0 }
+    }
+
     pub(crate) fn push(&mut self, topic: TopicId, job: Job, bytes: usize) {
         let jobs = self.topics.entry(topic).or_default();
         jobs.waiting.push_back((job, bytes));
@@ -148,7 +169,7 @@ impl JobQueue {
         let later = later.filter(|(topic, _)| Some(**topic) != self.last_topic);
         let (&topic, _) = later
             .chain(&self.topics)
-            .find(|(_, jobs)| !jobs.waiting.is_empty() && jobs.running < MAX_JOBS_PER_TOPIC)?;
+            .find(|(_, jobs)| !jobs.waiting.is_empty() && jobs.running < self.max_per_topic)?;
         self.last_topic = Some(topic);
 
         let jobs = self.topics.get_mut(&topic)?;

@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `node` | queues the inputs of each replica, and decides which replica runs next, and where |
 //! | `jobs` | runs what may wait for the disk, and limits how much of it runs at once |
+//! | `syncs` | lets concurrent syncs share one, in the journal of their directory |
 //! | `storage` | opens, measures and removes replicas for the broker |
 //! | `scrub` | reads all entries in the background, to find damage |
 //! | `hosted` | holds the open replicas for the modules above |
@@ -105,6 +106,7 @@ mod round;
 mod scrub;
 mod state;
 mod storage;
+mod syncs;
 mod tasks;
 #[cfg(test)]
 mod tests;

@@ -7,6 +7,7 @@
 //! scrub are jobs too.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
 use std::time::Duration;
 
 use quorate_broker::__private::store::{AgreedClock, StoreLink, StoreWork, WatchedWork};
@@ -17,12 +18,16 @@ use crate::callers::{Callers, StoreCaller};
 use crate::copies::CopyQueue;
 use crate::follower::SMALL_RESPONSE_BYTES;
 use crate::hosted::HostedReplicas;
-use crate::jobs::{Job, JobQueue, JobResult, StoreJob, StoreJobResult};
+use crate::jobs::{
+    Job, JobQueue, JobResult, MAX_FLUSHES_PER_TOPIC, MAX_JOBS_PER_TOPIC, StoreJob, StoreJobResult,
+};
+use crate::log::LogSync;
 use crate::messages::{Body, Peer, PeerMessage, PeerProtocolError};
 use crate::replica::Input;
 use crate::requests::{StoreError, StoreRequest, StoreResponse};
 use crate::round::{POLL_INTERVAL, Round};
 use crate::scrub::Scrub;
+use crate::syncs::Syncs;
 use crate::turns::Turns;
 use crate::watermarks::FLUSH_INTERVAL;
 
@@ -85,6 +90,8 @@ pub struct StoreNode {
     jobs: JobQueue,
     /// States that hang must leave the threads of the logs alone.
     state_jobs: JobQueue,
+    flush_jobs: JobQueue,
+    syncs: Syncs,
     turns: Turns,
     /// How long the last sync has taken, and until when that says anything.
     sync_time: (Duration, MonoTime),
@@ -117,11 +124,13 @@ impl StoreNode {
         let turns = replicas.lock().turns.clone();
         StoreNode {
             replicas,
-            state_jobs: JobQueue::default(),
+            state_jobs: JobQueue::new(MAX_JOBS_PER_TOPIC),
+            flush_jobs: JobQueue::new(MAX_FLUSHES_PER_TOPIC),
+            syncs: Syncs::default(),
             turns,
             slots: BTreeMap::new(),
             ready: VecDeque::new(),
-            jobs: JobQueue::default(),
+            jobs: JobQueue::new(MAX_JOBS_PER_TOPIC),
             sync_time: Default::default(),
             callers: Callers::default(),
             timers: BTreeSet::new(),
@@ -217,8 +226,32 @@ impl StoreNode {
         let partition = match result.result {
             JobResult::Sync(partition, result) => {
                 self.sync_time = (duration, now + SYNC_TIME_LIFETIME);
+                self.syncs.on_finished();
                 self.slots.entry(partition).or_default().inputs.push(Input::Synced(result));
                 partition
+            }
+            JobResult::SharedSync(directory, appended) => {
+                self.sync_time = (duration, now + SYNC_TIME_LIFETIME);
+                self.syncs.on_appended(directory);
+                for (partition, sync) in appended.finished {
+                    self.syncs.on_finished();
+                    self.schedule(partition).inputs.push(Input::Synced(Ok(sync)));
+                }
+                return appended
+                    .refused
+                    .into_iter()
+                    .for_each(|(id, sync)| self.sync_alone(id, sync));
+            }
+            JobResult::SegmentFlush(flush, result) => {
+                self.flush_jobs.on_done(flush.partition.topic);
+                match result {
+                    Ok(()) => {}
+                    Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
+                        self.syncs.retry(now, flush)
+                    }
+                    Err(error) => self.schedule(flush.partition).inputs.push(Input::Failed(error)),
+                }
+                return;
             }
             JobResult::Round(round) => {
                 let partition = round.partition;
@@ -279,9 +312,7 @@ impl StoreNode {
                 self.run_replica(partition);
             }
         }
-        while let Some(job) = self.jobs.pop().or_else(|| self.state_jobs.pop()) {
-            self.start_job(job);
-        }
+        self.start_jobs();
 
         for (&leader, copies) in &mut self.copies {
             while let Some(message) = copies.pop() {
@@ -294,6 +325,25 @@ impl StoreNode {
             self.start_job(Job::Scrub(step));
         }
         self.flush_watermarks(now);
+    }
+
+    fn start_jobs(&mut self) {
+        for shared in self.syncs.take_appends(self.now) {
+            self.start_job(Job::SharedSync(shared));
+        }
+        while let Some(flush) = self.syncs.take_flush(self.now) {
+            self.flush_jobs.push(flush.partition.topic, Job::SegmentFlush(flush), 0);
+        }
+        while let Some(job) =
+            self.jobs.pop().or_else(|| self.state_jobs.pop()).or_else(|| self.flush_jobs.pop())
+        {
+            self.start_job(job);
+        }
+    }
+
+    fn sync_alone(&mut self, partition: PartitionId, sync: LogSync) {
+        let bytes = sync.unwritten_bytes();
+        self.jobs.push(partition.topic, Job::Sync(partition, sync), bytes);
     }
 
     fn set_time(&mut self, now: MonoTime, mut wall: WallTime) {
@@ -357,7 +407,7 @@ impl StoreNode {
         let of_replicas = self.timers.first().map(|(at, _)| *at);
         let pulse = self.pulse.as_ref().map(|(due, _)| *due);
         let of_node = [self.callers.deadline(), self.next_flush, self.scrub.deadline(), pulse];
-        of_node.into_iter().flatten().chain(of_replicas).min()
+        of_node.into_iter().flatten().chain(of_replicas).chain(self.syncs.deadline()).min()
     }
 
     fn schedule(&mut self, partition: PartitionId) -> &mut Slot {
@@ -466,9 +516,10 @@ impl StoreNode {
         for (to, message, is_copy) in round.messages {
             self.send(to, message, is_copy);
         }
-        if let Some(sync) = round.sync {
-            let bytes = sync.unwritten_bytes();
-            self.jobs.push(round.partition.topic, Job::Sync(round.partition, sync), bytes);
+        if let Some(sync) =
+            round.sync.and_then(|sync| self.syncs.add(self.now, round.partition, sync))
+        {
+            self.sync_alone(round.partition, sync);
         }
         for work in round.work {
             self.state_jobs.push(round.partition.topic, Job::State(round.partition, work), 0);

@@ -40,6 +40,8 @@ pub(crate) enum Input {
     /// The connection to the leader is new.
     Connected,
     Synced(io::Result<FinishedSync>),
+    /// A flush of the journal has found the log's file damaged.
+    Failed(io::Error),
 }
 
 impl Input {
@@ -51,7 +53,7 @@ impl Input {
                 refuse_fetch(fetch.request, ErrorCode::NotLeaderOrFollower, round);
             }
             Input::Message(from, Body::Supply(offset)) => refuse_supply(from, offset, round),
-            Input::Message(..) | Input::Connected | Input::Synced(_) => {}
+            Input::Message(..) | Input::Connected | Input::Synced(_) | Input::Failed(_) => {}
         }
     }
 }
@@ -396,6 +398,8 @@ impl StoreReplica {
                     self.delay_sync(round);
                 }
             }
+
+            (Input::Failed(error), _) => _ = self.replica.on_log_error(error),
 
             (Input::Request(caller, StoreRequest::Write(id, data)), Role::Leader(leader)) => {
                 let bytes = data.len();

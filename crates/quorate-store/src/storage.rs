@@ -18,7 +18,8 @@ use quorate_storage::vfs::{DirEntry, OpenMode, Vfs};
 use quorate_types::{DirectoryId, DiskSpace};
 
 use crate::hosted::{HostedReplica, HostedReplicas};
-use crate::log::{LogFile, LogFiles, SegmentLog, parse_stray};
+use crate::io_errors::catch_damage;
+use crate::log::{Journal, LogFile, LogFiles, SegmentLog, parse_journal_name, parse_stray};
 use crate::replica::StoreReplica;
 use crate::round::Round;
 use crate::state::ReplicaState;
@@ -45,10 +46,13 @@ pub struct StoreStorage {
     pub capacity: Option<u64>,
     /// A lower limit than the usual one on the size of segments.
     pub max_segment_bytes: u64,
+    /// From so many concurrent syncs on, the logs of a directory share their syncs.
+    pub min_shared_syncs: usize,
     /// Set this before the first call, and always or never for a directory.
     pub states: Option<StateConfig>,
     vfs: Arc<dyn Vfs>,
     replicas: HostedReplicas,
+    journals: BTreeMap<DirectoryId, Arc<Journal>>,
     /// The files of the partitions whose logs are not open.
     found: BTreeMap<(DirectoryId, PartitionId), LogFiles>,
     /// For each directory: the bytes outside the open logs, and how often they may be used again.
@@ -61,6 +65,8 @@ impl StoreStorage {
         StoreStorage {
             capacity: None,
             max_segment_bytes: u64::MAX,
+            min_shared_syncs: 4,
+            journals: BTreeMap::new(),
             states: None,
             vfs,
             replicas: HostedReplicas::default(),
@@ -150,7 +156,10 @@ impl StoreStorage {
         let closed_end = StoreLink(directory).take_end_at_clean_stop(partition).unwrap_or_default();
         let closed_end = directory.was_closed_cleanly().then_some(closed_end);
         let log = SegmentLog::open(&mut files, watermark, closed_end);
-        let log = log.and_then(|log| check_only_replica(log, &files, directory));
+        let log = log.and_then(|mut log| {
+            log.use_journal(self.journals[&directory.id()].clone())?;
+            check_only_replica(log, &files, directory)
+        });
         let log = log.inspect_err(|error| {
             self.put_files(directory, files);
             if !matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::ResourceBusy) {
@@ -205,7 +214,10 @@ impl StoreStorage {
                 for entry in self.vfs.list(directory.path())?.iter().filter(|entry| !entry.is_dir) {
                     let is_open = LogFile::parse(&entry.name)
                         .is_some_and(|(id, _)| !self.found.contains_key(&(directory.id(), id)));
-                    if !is_open && !is_temporary(&entry.name) {
+                    if !is_open
+                        && !is_temporary(&entry.name)
+                        && parse_journal_name(&entry.name).is_none()
+                    {
                         bytes += self.vfs.file_size(&directory.path().join(&entry.name))?;
                     }
                 }
@@ -266,6 +278,9 @@ impl ReplicaStorage for StoreStorage {
         self.vfs.sync_dir(directory.path())?;
 
         let watermarks = Watermarks::open(self.vfs.clone(), directory, assigned)?;
+        let (vfs, generation) = (self.vfs.clone(), watermarks.generation());
+        let journal = Journal::open(vfs, directory, generation, self.min_shared_syncs)?;
+        self.journals.insert(directory.id(), Arc::new(journal));
         self.replicas.set_scrub_position(watermarks.scrub_position());
         self.replicas.lock().watermarks.insert(directory.id(), Arc::new(watermarks));
 
@@ -319,6 +334,11 @@ impl ReplicaStorage for StoreStorage {
             let replica = &mut hosted.replica.lock().replica;
             StoreLink(directory).report_crashed(partition, false);
 
+            // The files may be kept, and be the last copy.
+            if reason == RemovalReason::Unknown {
+                let _ = catch_damage(replica.log().sync_journaled())?;
+            }
+
             // The broker removes a failed replica that it wants to rebuild.
             if reason == RemovalReason::Unknown
                 && StoreLink(directory).replica(partition).has_others
@@ -342,24 +362,28 @@ impl ReplicaStorage for StoreStorage {
     }
 
     fn close(&mut self, directory: &ReplicaDirectory) -> io::Result<()> {
+        let mut result = Ok(());
         for (partition, hosted) in self.replicas.all() {
             if hosted.directory != directory.id() {
                 continue;
             }
-            self.replicas.change(partition, &hosted.replica, |replica, round| {
+            let closed = self.replicas.change(partition, &hosted.replica, |replica, round| {
                 replica.stop(round);
 
                 // The failure of a replica makes the stop unclean anyway.
                 replica.sync_or_drop();
                 let _ = replica.replica.call_log(SegmentLog::write_summary);
                 if replica.replica.is_offline() { Ok(()) } else { replica.replica.close() }
-            })?;
+            });
+            result = result.and(closed);
         }
+
+        let result = result.and(self.journals.get(&directory.id()).map_or(Ok(()), |it| it.empty()));
 
         self.replicas.save_scrub_position();
         let watermarks = self.replicas.lock().watermarks.get(&directory.id()).cloned();
         watermarks.inspect(|watermarks| watermarks.flush_both());
-        self.vfs.sync_dir(directory.path())
+        result.and(self.vfs.sync_dir(directory.path()))
     }
 
     fn measure(
@@ -386,6 +410,16 @@ impl ReplicaStorage for StoreStorage {
         if let Some(space) = space.as_mut().filter(|_| self.states.is_some()) {
             self.reserve_for_checkpoint(directory, space);
         }
+
+        // The journal's bytes take room twice until their flush, and the space has only one of
+        // them.
+        if let Some(journal) = self.journals.get(&directory.id()) {
+            let bytes = journal.bytes();
+            space
+                .iter_mut()
+                .for_each(|it| it.available_bytes = it.available_bytes.saturating_sub(bytes));
+            journal.on_measured(space);
+        }
         if space.is_some_and(|space| space.available_bytes < space.total_bytes / RESERVE_DIVISOR) {
             self.free_room(directory);
         }
@@ -402,6 +436,9 @@ impl ReplicaStorage for StoreStorage {
 /// The broker unlocks its directories next, so no job may write to them any more.
 impl Drop for StoreStorage {
     fn drop(&mut self) {
+        // A flush would take the logs that are abandoned below for removed ones.
+        self.journals.values().for_each(|journal| journal.close());
+
         // The next process may lead, so this one confirms no further reads.
         self.replicas.lock().replicas.values_mut().for_each(|hosted| hosted.followed = None);
         for (partition, hosted) in self.replicas.all() {

@@ -164,21 +164,21 @@ impl Writers {
         }
     }
 
-    fn insert(&mut self, mut write: LastWrite) {
+    fn insert(&mut self, write: LastWrite) {
         let writer = write.id.writer;
-        if let Some(previous) = self.last_writes.get(&writer) {
-            // Rule 3 must cover all ids of the writer, even if its clock has jumped back.
-            write.id.time = write.id.time.max(previous.id.time);
-            self.by_age.remove(&(previous.appended_at, writer));
-        }
-        self.last_write = self.last_write.max(Some((write.offset, write.appended_at)));
-        self.last_writes.insert(writer, write);
+        let last = self.last_writes.entry(writer).or_insert(write);
+        self.by_age.remove(&(last.appended_at, writer));
         self.by_age.insert((write.appended_at, writer));
+
+        // Rule 3 must cover all ids of the writer, even if its clock has jumped back.
+        let id = WriteId { time: write.id.time.max(last.id.time), ..write.id };
+        *last = LastWrite { id, ..write };
+        self.last_write = self.last_write.max(Some((write.offset, write.appended_at)));
     }
 
     fn oldest_idle(&self, now: WallTime) -> Option<LastWrite> {
-        let oldest = self.last_writes[&self.by_age.first()?.1];
-        (now.0.saturating_sub(oldest.appended_at.0) >= MIN_IDLE_MS).then_some(oldest)
+        let (appended_at, writer) = self.by_age.first()?;
+        (now.0.saturating_sub(appended_at.0) >= MIN_IDLE_MS).then(|| self.last_writes[writer])
     }
 
     pub(crate) fn encode(&self, bytes: &mut Vec<u8>) {

@@ -108,6 +108,7 @@ pub fn is_log_file(name: &str) -> bool {
     is_draft
         || LogFile::parse(name).is_some()
         || name.ends_with(".stray")
+        || super::parse_journal_name(name).is_some()
         || watermarks::FILE_NAMES.contains(&name)
 }
 
@@ -444,7 +445,11 @@ pub(super) fn sync_directory(vfs: &dyn Vfs, directory: &Path) -> io::Result<()> 
 }
 
 /// The bytes between two positions, with zeros for the blocks that cannot be read.
-fn read_readable(file: &dyn VfsFile, mut position: u64, end: u64) -> io::Result<Vec<u8>> {
+pub(super) fn read_readable(
+    file: &dyn VfsFile,
+    mut position: u64,
+    end: u64,
+) -> io::Result<Vec<u8>> {
     if end.saturating_sub(position) > MAX_COPY_BYTES {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "it is longer than any segment"));
     }

@@ -87,7 +87,8 @@ impl SegmentLog {
 
     /// Reads each damaged segment on up to its next hole. Headers are mended on the way.
     pub(crate) fn find_holes(&mut self) -> io::Result<()> {
-        self.flush()?;
+        // A mended header may move the last segment to a new file.
+        self.sync()?;
         if self.rest.is_some() {
             self.load(Some(self.tail.clone()))?;
         } else {

@@ -13,9 +13,11 @@
 //! A file is open only during a read, or while it has unsynced bytes. [`recovery`] opens a log,
 //! [`mending`] repairs it, and [`trimming`] chooses its segments. A [`checkpoint`] may lie beside
 //! it.
+//! The [`journal`] may stand in for the last bytes of a segment.
 
 mod checkpoint;
 mod files;
+mod journal;
 mod kept;
 mod mending;
 mod records;
@@ -38,6 +40,7 @@ use quorate_types::{LeaderEpoch, Offset};
 pub(crate) use self::checkpoint::{Checkpoint, CheckpointFile, CheckpointFiles, Draft};
 pub use self::files::is_log_file;
 pub(crate) use self::files::{LogFile, LogFiles, parse_stray};
+pub(crate) use self::journal::{Appended, Journal, JournalFile, parse_journal_name};
 pub(crate) use self::mending::Supply;
 use self::records::{ENTRY_OVERHEAD, INDEX_INTERVAL, RecordReader, SegmentHeader, SegmentIndex};
 use self::recovery::Rest;
@@ -94,6 +97,8 @@ pub struct SegmentLog {
     /// Whether the last read, append or sync has failed because the process lacks a descriptor.
     lacks_descriptor: Cell<bool>,
 
+    journal: Option<Arc<Journal>>,
+    /// The tail, while its own file may lack some of its bytes.
     unsynced: Option<Arc<UnsyncedFile>>,
     /// The last entries of the tail. They stay until they are synced and committed, because the
     /// file may not have them yet, and the followers are about to fetch them.
@@ -110,6 +115,11 @@ pub struct SegmentLog {
 }
 
 impl SegmentLog {
+    /// Lets the log use a journal, which may still have bytes of the partition's previous log.
+    pub(crate) fn use_journal(&mut self, journal: Arc<Journal>) -> io::Result<()> {
+        self.journal.insert(journal).cancel(self.files.partition, (0, 0))
+    }
+
     pub(crate) fn history(&self) -> &LogHistory {
         &self.tail.history
     }
@@ -244,11 +254,22 @@ impl SegmentLog {
         if self.synced_end == self.end() || self.rest.is_some() {
             return None;
         }
-        Some(LogSync {
+        Some(self.new_sync())
+    }
+
+    fn new_sync(&mut self) -> LogSync {
+        LogSync {
             file: self.unsynced_tail(),
             end: self.end(),
             directory: self.has_unsynced_names.then(|| self.files.directory.clone()),
-        })
+            // The names are also unsynced after a crash, when the file may have unsynced bytes.
+            journal: self.journal.clone().filter(|_| !self.has_unsynced_names),
+        }
+    }
+
+    /// Lets the tail's own file hold the entries that only the journal has.
+    pub(crate) fn sync_journaled(&self) -> io::Result<()> {
+        self.unsynced.as_ref().map_or(Ok(()), |file| file.sync_journaled())
     }
 
     /// Writes the appended entries to their file, without a sync.
@@ -256,10 +277,10 @@ impl SegmentLog {
     /// # Errors
     /// If the file cannot be written.
     pub fn flush(&self) -> io::Result<()> {
-        self.unsynced.as_ref().map_or(Ok(()), |file| file.write())
+        self.unsynced.as_ref().map_or(Ok(()), |file| file.write(u64::MAX))
     }
 
-    pub(crate) fn complete_sync(&mut self, FinishedSync(sync): FinishedSync) {
+    pub(crate) fn complete_sync(&mut self, FinishedSync { sync, is_in_journal }: FinishedSync) {
         // A truncation replaces the file. The offsets of an earlier sync may name other entries
         // now.
         if !self.unsynced.as_ref().is_some_and(|file| Arc::ptr_eq(file, &sync.file)) {
@@ -269,7 +290,7 @@ impl SegmentLog {
         debug_assert!(sync.end <= self.end(), "a sync counts across a truncation");
         self.synced_end = self.synced_end.max(sync.end);
         self.has_unsynced_names &= sync.directory.is_none();
-        if self.synced_end == self.end() {
+        if self.synced_end == self.end() && !is_in_journal {
             self.unsynced = None;
         }
     }
@@ -328,8 +349,9 @@ impl SegmentLog {
         assert!(self.rest.is_none(), "a log changes while it is only a prefix");
         let name = LogFile::Segment(self.tail.number);
         self.has_unsynced_names |= self.files.existing.insert(name);
+        let Scan { number, bytes, .. } = self.tail;
         let new =
-            || UnsyncedFile::new(self.files.vfs.clone(), self.files.path(name), self.tail.bytes);
+            || UnsyncedFile::new(self.files.vfs.clone(), self.files.path(name), number, bytes);
         self.unsynced.get_or_insert_with(|| Arc::new(new())).clone()
     }
 
@@ -378,6 +400,11 @@ impl SegmentLog {
     }
 
     pub(crate) fn delete_excluded_segments(&mut self) -> io::Result<()> {
+        // No flush must write to the segment while a mended header moves it to a new file.
+        if self.finished.is_empty() {
+            let _ = self.sync_journaled();
+        }
+
         // The first copy shares the sync of the directory. The second one is for a full disk.
         self.files.mirror_first_header(self.first_number())?;
         self.remove_excluded_segments(false)?;
@@ -440,6 +467,7 @@ impl SegmentLog {
 
         let mut reader =
             RecordReader::new(file, segment.bytes, self.files.checksum_seed(segment.number));
+        reader.unsynced = self.unsynced.clone().filter(|file| file.number == segment.number);
         reader.seek(position);
         let skipped_bytes = if offset < from { INDEX_INTERVAL as usize } else { 0 };
         reader.chunk_bytes = max_bytes.saturating_add(skipped_bytes).max(reader.chunk_bytes);
@@ -545,6 +573,7 @@ impl ReplicaLog for SegmentLog {
         if self.droppable_from() != Some(end) {
             self.sync()?;
         }
+        self.sync_journaled()?;
 
         // The scan also restores the writers' earlier ids.
         let segment = self.segment_of(end);
@@ -575,6 +604,9 @@ impl ReplicaLog for SegmentLog {
         self.unsynced.take().inspect(|file| file.abandon());
         self.recent.clear();
         let mut change = || {
+            if let Some(journal) = &self.journal {
+                journal.cancel(self.files.partition, (segment.number, tail.bytes))?;
+            }
             if segment.number < self.tail.number {
                 self.set_range(self.first_number(), segment.number)?;
                 self.finished.retain(|finished| finished.number < segment.number);
@@ -594,7 +626,9 @@ impl ReplicaLog for SegmentLog {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        if let Some(sync) = self.begin_sync() {
+        if let Some(sync) =
+            self.begin_sync().or_else(|| self.unsynced.is_some().then(|| self.new_sync()))
+        {
             self.complete_sync(sync.run()?);
         }
         self.forget_entries_before(self.synced_end);

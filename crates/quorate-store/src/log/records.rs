@@ -17,6 +17,7 @@ use quorate_broker::replicas::{LogEntry, LogPosition};
 use quorate_storage::vfs::{VfsFile, read_full};
 use quorate_types::Offset;
 
+use super::sync::UnsyncedFile;
 use crate::codec::{GetField, Malformed, PutField};
 use crate::history::LogHistory;
 
@@ -91,6 +92,8 @@ fn put_record(bytes: &mut Vec<u8>, seed: u32, put_body: impl FnOnce(&mut Vec<u8>
 /// `InvalidData`.
 pub(super) struct RecordReader {
     file: Arc<dyn VfsFile>,
+    /// Has the last bytes of the file, if the file itself may lack them.
+    pub unsynced: Option<Arc<UnsyncedFile>>,
     /// The position of the next record. After an error, it is that of the bad record.
     pub position: u64,
     pub end: u64,
@@ -106,6 +109,7 @@ impl RecordReader {
     pub(super) fn new(file: Arc<dyn VfsFile>, end: u64, seed: u32) -> RecordReader {
         RecordReader {
             file,
+            unsynced: None,
             position: 0,
             end,
             chunk_bytes: 4096,
@@ -211,7 +215,11 @@ impl RecordReader {
         let left = self.end.saturating_sub(self.position);
         let length = left.min(needed.max(self.chunk_bytes) as u64) as usize;
         let mut buffer = BytesMut::zeroed(length);
-        let read = match read_full(&*self.file, self.position, &mut buffer) {
+        let read = match &self.unsynced {
+            Some(unsynced) => unsynced.read(&*self.file, self.position, &mut buffer),
+            None => read_full(&*self.file, self.position, &mut buffer),
+        };
+        let read = match read {
             Ok(read) => read,
             // The unreadable byte may belong to a later record.
             Err(_) if length > needed => {

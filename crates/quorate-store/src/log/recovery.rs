@@ -54,6 +54,7 @@ impl SegmentLog {
             checkpoint: None,
             checkpoint_scrub: None,
             lacks_descriptor: Default::default(),
+            journal: None,
             unsynced: None,
             recent: VecDeque::new(),
             appended_bytes: 0,

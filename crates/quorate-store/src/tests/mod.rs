@@ -2,6 +2,7 @@
 
 mod damage;
 mod formats;
+mod journal;
 mod log;
 mod retention;
 mod sick_nodes;
@@ -94,6 +95,17 @@ impl TestNode {
         replicas: Vec<i32>,
         stored_generation: Option<i64>,
     ) -> TestNode {
+        let storage = StoreStorage::new(Arc::new(files.clone()));
+        TestNode::start_with(storage, id, files, replicas, stored_generation)
+    }
+
+    fn start_with(
+        mut storage: StoreStorage,
+        id: i32,
+        files: MemVfs,
+        replicas: Vec<i32>,
+        stored_generation: Option<i64>,
+    ) -> TestNode {
         let directory = conformance::directory("/data", false);
         files.create_dir_all(directory.path()).unwrap();
 
@@ -126,8 +138,8 @@ impl TestNode {
         }));
         StoreLink(&directory).set_image(NodeId(id), &image_of(records));
 
-        let mut storage = StoreStorage::new(Arc::new(files.clone()));
         storage.recover(&directory, &[partition()].into()).unwrap();
+        storage.measure(&directory, &[]).unwrap();
         let core = StoreNode::new(storage.replicas().clone());
         let jobs = VecDeque::new();
         TestNode {
@@ -243,11 +255,14 @@ impl Cluster {
 
     fn kill(&mut self, id: i32) {
         let old = self.nodes.remove(&id).unwrap();
-        let mut node = TestNode::start(id, old.files, old.replicas, old.stored_generation);
+        let mut storage = StoreStorage::new(Arc::new(old.files.clone()));
+        storage.min_shared_syncs = old.storage.min_shared_syncs;
         if let Some(states) = old.storage.states.clone() {
-            (node.storage.states, node.storage.max_segment_bytes) =
+            (storage.states, storage.max_segment_bytes) =
                 (Some(states), old.storage.max_segment_bytes);
         }
+        let node =
+            TestNode::start_with(storage, id, old.files, old.replicas, old.stored_generation);
         self.nodes.insert(id, node);
         self.judge_clock(id, 0, 0);
         self.messages.retain(|(from, to, _)| *from != id && receiver(*to) != id);

@@ -181,6 +181,11 @@ impl Watermarks {
         Ok(watermarks)
     }
 
+    /// Is higher at each start.
+    pub(crate) fn generation(&self) -> u64 {
+        self.stored.lock().last_generation.cast_unsigned()
+    }
+
     pub(crate) fn contains(&self, partition: PartitionId) -> bool {
         self.table.lock().get(partition).is_some()
     }

@@ -22,7 +22,7 @@ use super::connections::{Connection, Connections};
 
 /// No job waits for a thread, which a job that hangs may hold. Beside the jobs of the logs and of
 /// the states, there are the scrub, the flushes of the watermarks, and the lookups of addresses.
-const MAX_JOB_THREADS: usize = 2 * MAX_JOBS + 64;
+const MAX_JOB_THREADS: usize = 3 * MAX_JOBS + 64;
 
 const MAX_EVENTS_PER_ROUND: usize = 1024;
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);

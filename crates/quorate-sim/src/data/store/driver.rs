@@ -74,7 +74,8 @@ struct ObservedReplica {
 impl DataSimulation<Store> {
     /// Starts the store of a broker's new process.
     pub(in crate::data) fn start_store(&mut self, broker: NodeId) {
-        let max_segment_bytes = self.store.max_segment_bytes;
+        let (max_segment_bytes, min_shared_syncs) =
+            (self.store.max_segment_bytes, self.store.min_shared_syncs);
         let capacity = self.choose_capacity(broker);
         let states = self.state_config(broker);
         let has_damage = self.store.damaged_disks.contains(&broker);
@@ -83,6 +84,7 @@ impl DataSimulation<Store> {
         };
         process.has_storage_fault = has_damage;
         process.storage.max_segment_bytes = max_segment_bytes;
+        process.storage.min_shared_syncs = min_shared_syncs;
         process.storage.capacity = capacity;
         process.storage.states = states;
 

@@ -93,6 +93,7 @@ fn run_seed(seed: u64, options: RunOptions, disaster: Option<Disaster>) -> RunRe
     simulation.store.page_bytes = Some([8, 32, 128][rng.index(3)]);
     simulation.store.retention_bytes = rng.one_in(4).then(|| [0, 1000, 10_000][rng.index(3)]);
     simulation.store.checkpoint_limits = options.has_states.then(|| random_limits(rng));
+    simulation.store.min_shared_syncs = [1, 1, 2, 4][(seed / 2 % 4) as usize];
     run.drive(simulation)
 }
 
@@ -157,6 +158,7 @@ pub(super) struct StoreState {
     /// The result of a replay up to each entry.
     digests: BTreeMap<(PartitionId, Offset, LeaderEpoch), u64>,
     max_segment_bytes: u64,
+    min_shared_syncs: usize,
     processes: BTreeMap<NodeId, StoreProcess>,
     connections: BTreeMap<u64, Connection>,
     writes: BTreeMap<(PartitionId, i64, i32), WriteHistory>,
