@@ -167,7 +167,7 @@ class StoreCluster:
         self.load_count += 1
         name = f"load-{self.load_count}"
         words = [f"--{option}={value}" for option, value in options.items()]
-        argv = [*self.command, "load", topic, "--nodes", ",".join(self.addresses), *flags, *words]
+        argv = [*self.command, "load", topic, *flags, "--nodes", ",".join(self.addresses), *words]
         load = procs.Server(name, argv, self.context.log(name))
         start(load)
         return load

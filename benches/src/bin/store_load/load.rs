@@ -44,6 +44,10 @@ pub struct Options {
     /// Measures the time from each write's response until a consumer at this address has the entry
     #[arg(long, conflicts_with = "read")]
     consumer: Option<String>,
+    /// Runs the writers in the process of the node that leads all partitions, and prints only the
+    /// rate
+    #[arg(long, requires = "seconds", conflicts_with_all = ["read", "consumer", "requests"])]
+    inside: bool,
 }
 
 struct Load {
@@ -62,6 +66,27 @@ struct Load {
 
 pub async fn run(controller: &str, options: Options) -> anyhow::Result<()> {
     let load = Arc::new(Load::connect(controller, &options).await?);
+    if let Some(seconds) = options.seconds.filter(|_| options.inside) {
+        println!("READY");
+        let numbers =
+            [options.clients as u32, load.partitions.len() as u32, (seconds * 1e3) as u32];
+        let started = Instant::now();
+        let Response::Written(count, _) =
+            load.call(0, Operation::WriteInside(numbers, load.data.clone())).await?
+        else {
+            bail!("the response has no count");
+        };
+        let (per_second, retries) = (
+            count.0 as f64 / started.elapsed().as_secs_f64(),
+            load.attempts.load(Ordering::Relaxed) - 1,
+        );
+        println!(
+            "{}",
+            serde_json::json!({ "requests": count.0, "retries": retries, "per_second": per_second })
+        );
+        return Ok(());
+    }
+
     let read_offset = match options.read {
         true => Some(load.write(0, &mut WriteIds::new()).await?.0),
         false => None,

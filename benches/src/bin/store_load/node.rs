@@ -2,13 +2,22 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+use quorate::metadata::PartitionId;
 use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
-use quorate::store::{Entry, Freshness, States, Store, StoreConfig, StoreError, Token};
+use quorate::store::{
+    Entry, Freshness, States, Store, StoreConfig, StoreError, Token, WriteId, WriteIds,
+};
+use quorate::types::{LeaderEpoch, Offset};
 use quorate::{BrokerSpec, ClientSecurity, NodeId};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 
 use crate::protocol::{Operation, Request, Response, receive_frames, send_frames};
 use crate::state::{self, LastCommands};
@@ -91,15 +100,65 @@ async fn serve(store: Node, socket: TcpStream) -> std::io::Result<()> {
     .await
 }
 
+impl Node {
+    async fn write(
+        &self,
+        partition: PartitionId,
+        id: WriteId,
+        data: Bytes,
+    ) -> Result<Token, StoreError> {
+        match self {
+            Node::Plain(store) => store.write(partition, id, data).await,
+            Node::WithStates(states) => {
+                states.submit(partition, id, data).await.map(|(token, _)| token)
+            }
+        }
+    }
+
+    /// The node must lead all partitions of the topic. Returns the number of writes.
+    async fn write_inside(
+        &self,
+        first: PartitionId,
+        [writers, partitions, millis]: [u32; 3],
+        data: Bytes,
+    ) -> Result<i64, StoreError> {
+        let end = Instant::now() + Duration::from_millis(millis.into());
+        let count = Arc::new(AtomicI64::new(0));
+        let write = async move |node: Node, count: Arc<AtomicI64>, data: Bytes| {
+            let mut ids = WriteIds::new();
+            while Instant::now() < end {
+                let index = count.fetch_add(1, Ordering::Relaxed) % i64::from(partitions);
+                node.write(
+                    PartitionId::new(first.topic, index as i32),
+                    ids.next_id(),
+                    data.clone(),
+                )
+                .await?;
+            }
+            Ok(())
+        };
+
+        let tasks = (0..writers).map(|_| {
+            let (node, count, data) = (self.clone(), count.clone(), data.clone());
+            async move { write(node, count, data).await }
+        });
+        JoinSet::from_iter(tasks).join_all().await.into_iter().collect::<Result<(), _>>()?;
+        Ok(count.load(Ordering::Relaxed))
+    }
+}
+
 async fn handle(node: &Node, Request { partition, operation }: Request) -> Response {
     let written = |token: Token| Response::Written(token.offset, token.epoch);
     let last = |mut entries: Vec<Entry>| {
         Response::Entry(entries.pop().map(|entry| entry.data).unwrap_or_default())
     };
     let result: Result<_, StoreError> = match (node, operation) {
-        (Node::Plain(store), Operation::Write(id, data)) => {
-            store.write(partition, id, data).await.map(written)
+        (_, Operation::Write(id, data)) => node.write(partition, id, data).await.map(written),
+        (_, Operation::WriteInside(numbers, data)) => {
+            let count = node.write_inside(partition, numbers, data).await;
+            count.map(|count| Response::Written(Offset(count), LeaderEpoch(0)))
         }
+
         (Node::Plain(store), Operation::Read(offset)) => {
             store.entries(partition, Freshness::Latest, offset, 1).await.map(last)
         }
@@ -107,9 +166,6 @@ async fn handle(node: &Node, Request { partition, operation }: Request) -> Respo
             store.next(partition, Some(token)).await.map(last)
         }
 
-        (Node::WithStates(states), Operation::Write(id, data)) => {
-            states.submit(partition, id, data).await.map(|(token, _)| written(token))
-        }
         (Node::WithStates(states), Operation::Read(_)) => {
             let read = states.read(partition, Freshness::Latest, LastCommands::last);
             read.await.map(|(_, command)| Response::Entry(command))

@@ -34,6 +34,9 @@ pub enum Operation {
     Read(Offset),
     /// Waits for the entry after a token.
     Next(Token),
+    /// Lets so many writers in the node's process write to so many partitions, for so many
+    /// milliseconds. The response has the number of writes as its offset.
+    WriteInside([u32; 3], Bytes),
 }
 
 pub enum Response {
@@ -58,6 +61,11 @@ impl Message for Request {
                 buffer.put_u8(1);
                 buffer.put_i64(offset.0);
             }
+            Operation::WriteInside(numbers, data) => {
+                buffer.put_u8(3);
+                numbers.iter().for_each(|number| buffer.put_u32(*number));
+                buffer.put_slice(data);
+            }
             Operation::Next(token) => {
                 buffer.put_u8(2);
                 buffer.put_i64(token.offset.0);
@@ -76,6 +84,7 @@ impl Message for Request {
                 Operation::Write(WriteId { writer, sequence, time }, bytes)
             }
             1 => Operation::Read(Offset(bytes.get_i64())),
+            3 => Operation::WriteInside([(); 3].map(|()| bytes.get_u32()), bytes),
             _ => {
                 let (offset, epoch) = (Offset(bytes.get_i64()), LeaderEpoch(bytes.get_i32()));
                 Operation::Next(Token { partition, offset, epoch })
