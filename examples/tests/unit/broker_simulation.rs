@@ -74,7 +74,7 @@ fn a_history_with_deaths_and_drains_violates_no_invariant() {
 
 #[test]
 #[ignore = "slow, so CI runs it"]
-fn slow_histories_with_deaths_and_drains_violate_no_invariant() {
+fn slow_histories_with_deaths_and_drains_violate_no_invariant_with_more_seeds() {
     check_repairs(2..=4);
 }
 
@@ -109,7 +109,18 @@ fn slow_no_record_is_lost_when_live_brokers_are_fenced_as_crashed_with_more_seed
 
 #[test]
 fn no_record_is_lost_in_a_disaster() {
-    for seed in 1..=Disaster::ALL.len() as u64 {
+    check_disasters(1..=1);
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_no_record_is_lost_in_a_disaster_with_more_seeds() {
+    check_disasters(2..=Disaster::ALL.len() as u64);
+}
+
+/// The seed chooses the kind of the disaster.
+fn check_disasters(seeds: std::ops::RangeInclusive<u64>) {
+    for seed in seeds {
         let mut options = RunOptions::default();
         options.steps = 2;
         options.trace = false;

@@ -427,7 +427,17 @@ fn a_panic_of_the_placer_is_reported_and_stops_only_its_topic() {
 
 #[test]
 fn random_histories_come_to_rest_spread_over_the_racks() {
-    for seed in 1..=4 {
+    check_random_histories(1..=1);
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_random_histories_come_to_rest_spread_over_the_racks_with_more_seeds() {
+    check_random_histories(2..=4);
+}
+
+fn check_random_histories(seeds: std::ops::RangeInclusive<u64>) {
+    for seed in seeds {
         let mut rng = Rng::new(seed);
         let mut store = loaded_store("abc");
         let mut stopped = BTreeSet::new();

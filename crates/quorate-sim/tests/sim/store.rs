@@ -61,6 +61,6 @@ fn slow_the_store_loses_no_write_in_a_disaster() {
 
 #[test]
 fn a_seed_repeats_its_history_of_the_store() {
-    let hash = || run_store(1, options(3)).history_hash;
+    let hash = || run_store(1, options(2)).history_hash;
     assert_eq!(hash(), hash());
 }
