@@ -39,7 +39,7 @@ struct Process {
 
 impl Process {
     fn new(name: &str, controllers: String) -> anyhow::Result<Process> {
-        let key_file = format!("tls/{name}.pem");
+        let key_file = format!("tls/{name}/key.pem");
         let security = watch_pem_files(AUTHORITY_FILE, Some(key_file.as_ref()))?;
         Ok(Process { controllers, key_file, security })
     }

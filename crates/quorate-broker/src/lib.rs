@@ -90,6 +90,23 @@
 //! sends those requests. Connections, logs of user data, authentication and configuration keys are
 //! outside the scope of this crate.
 //!
+//! # Where the rules are
+//!
+//! | Rules | File |
+//! |---|---|
+//! | registration, heartbeats, fencing, controlled shutdown | `lifecycle/mod.rs` |
+//! | the proof of a clean shutdown | `clean_shutdown.rs`, `replicas/lost_entries.rs` |
+//! | the directory and the role of each replica | `replicas/replica_table.rs`, `replicas/found_replicas.rs` |
+//! | the order of the storage's jobs | `replicas/local_replicas.rs` |
+//! | commits, and who joins or leaves the ISR | `replicas/partition_isr.rs`, `replicas/stalls.rs` |
+//! | fetches and truncation | `replicas/partition_replica.rs` |
+//! | reads that are not stale | `replicas/confirmations.rs` |
+//! | deleting or quarantining a replica | `replicas/removals.rs`, `replicas/known_topics.rs` |
+//! | the logs that an election compares | `replicas/log_reporter.rs` |
+//! | full disks | `replicas/write_budget.rs`, `replicas/disk_reporter.rs` |
+//! | hanging storages and sick nodes | `replicas/hang_detector.rs`, `replicas/store_monitor.rs` |
+//! | a worker's lease, and the calls for one shard | `shards/lease.rs`, `shards/local_shard.rs` |
+//!
 //! # Names from the ZooKeeper era
 //!
 //! Kafka's ZooKeeper-based controller pushed changes to the brokers. In KRaft and in quorate, each

@@ -36,6 +36,7 @@ impl Deployment {
     /// A shell in which `secure_manager` and `$ROUTER` are the example.
     fn shell(&self, script: &str) -> Command {
         let script = script.replace("secure_manager --as", "\"$ROUTER\" --as");
+        let script = script.replace("deploy/", concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/"));
         let mut shell = Command::new("sh");
         shell.args(["-ec", &script]).current_dir(self.directory.path());
         shell.env("CONTROLLERS", &self.controllers).env("ROUTER", program("secure_manager"));
@@ -116,7 +117,7 @@ fn the_guide_has_the_code_of_its_example() {
 #[test]
 fn each_principal_can_do_its_work_and_nothing_else() {
     let mut deployment = Deployment::new();
-    let certificates = deployment.run(code_block("sh", "openssl"));
+    let certificates = deployment.run(code_block("sh", "create-certificates"));
     assert!(certificates.status.success(), "{certificates:?}");
     for line in code_block("sh", "cargo build").lines().skip(1).filter(|line| !line.is_empty()) {
         match line.strip_suffix(" &") {
@@ -152,11 +153,6 @@ fn each_principal_can_do_its_work_and_nothing_else() {
 #[test]
 fn a_data_node_runs_with_the_permission_of_its_own_id() {
     let mut deployment = Deployment::new();
-    let names = "controller admin client node-11 node-12 node-13";
-    assert!(GUIDE.contains(names));
-    let script =
-        code_block("sh", "openssl").replace("controller admin worker-1 observer client", names);
-    assert!(deployment.run(&script).status.success());
     let properties = deployment.directory.path().join("admin.properties");
     fs::write(properties, code_block("properties", "ssl.")).unwrap();
 
@@ -201,8 +197,8 @@ fn a_data_node_runs_with_the_permission_of_its_own_id() {
     tokio::runtime::Runtime::new().unwrap().block_on(only_permitted_clients_read(&deployment));
 
     let denied = "CLUSTER_AUTHORIZATION_FAILED";
-    deployment.assert_fails(&adapt("blob_store --key tls/node-11.pem create stolen"), denied);
-    let node = "blob_store --key tls/node-11.pem node $id data/$id 127.0.0.1:73$id ssd";
+    deployment.assert_fails(&adapt("blob_store --key tls/node-11/key.pem create stolen"), denied);
+    let node = "blob_store --key tls/node-11/key.pem node $id data/$id 127.0.0.1:73$id ssd";
     deployment.start(&with_id(&adapt(node), 14));
     deployment.wait_for_output("Write on the topic quorate:broker:ID");
     assert!(!deployment.output().contains("broker 14 registered"));
@@ -222,8 +218,9 @@ async fn only_permitted_clients_read(deployment: &Deployment) {
     use crate::blob_store::store::protocol::{Request, Response};
 
     let security = |name: Option<&str>| {
-        let file = |name| deployment.directory.path().join(format!("tls/{name}.pem"));
-        quorate::tls::watch_pem_files(file("ca"), name.map(file).as_deref()).unwrap()
+        let file = |name| deployment.directory.path().join(format!("tls/{name}"));
+        let key_file = name.map(|name| file(name).join("key.pem"));
+        quorate::tls::watch_pem_files(file("ca.pem"), key_file.as_deref()).unwrap()
     };
     let observer = ObserverSpec::new(&deployment.controllers).unwrap();
     let routes = Routes::start(observer.with_client_security(security(Some("client"))));

@@ -322,8 +322,8 @@ fn types_and_functions_in_pages_exist() {
 }
 
 #[test]
-fn rustdoc_finds_each_of_kafkas_classes_on_the_type_that_the_book_names() {
-    let page = tree::read(&tree::root().join("docs/architecture.md"));
+fn rustdoc_finds_each_of_kafkas_classes_on_the_type_that_the_table_names() {
+    let page = tree::read(&tree::root().join("crates/README.md"));
     let (_, table) = page.split_once("## Kafka's classes").expect("the page has that section");
     let rows: Vec<&str> = table.lines().filter(|line| line.starts_with("| `")).collect();
     assert!(rows.len() > 20, "only {} rows were found", rows.len());
@@ -411,11 +411,7 @@ fn the_guide_to_placers_quotes_its_example() {
 fn the_guides_to_controllers_and_drivers_quote_their_example() {
     let mut files = tree::rust_files(&tree::root().join("examples/composed"));
     files.push("examples/tests/examples/composed.rs".into());
-
-    // The section on own records quotes another example.
-    let mut controller_files = files.clone();
-    controller_files.push("examples/own_records.rs".into());
-    assert_quotes("docs/controller.md", &controller_files);
+    assert_quotes("docs/controller.md", &files);
 
     files.push("examples/raft_processes/src/failover/broker.rs".into());
     assert_quotes("docs/driver.md", &files);

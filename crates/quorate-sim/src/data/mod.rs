@@ -49,7 +49,7 @@
 //! [`run_with_disaster`] also loses the quorum and recovers it.
 //!
 //! The invariants of Raft and of the metadata hold too. `examples/broker_simulation.rs` implements
-//! the trait for the example broker, and `examples/blob_store/tests.rs` for a store that has its
+//! the trait for the example broker, and `examples/key_value_store.rs` for a store that has its
 //! own protocol.
 //!
 //! [`run_with_manager`] adds your manager to the controllers, with your requests and your
