@@ -98,6 +98,8 @@ struct PartitionHistory {
     unclean_elections: u64,
     /// The replicas that have ever lost their files.
     erased: BTreeSet<NodeId>,
+    /// The replicas that are copied again after damage, until they rejoin the ISR.
+    rebuilding: BTreeSet<NodeId>,
     /// The replicas whose directory in the metadata shows that their disk is new, until they are in
     /// sync again.
     replaced: BTreeSet<NodeId>,
@@ -233,6 +235,15 @@ impl DataInvariants {
     /// A store will discard the replica's entries.
     pub(super) fn on_replica_damaged(&mut self, id: PartitionId, broker: NodeId) {
         self.partitions.entry(id).or_default().erased.insert(broker);
+    }
+
+    pub(super) fn on_replica_failed(&mut self, id: PartitionId, broker: NodeId) {
+        self.on_replica_damaged(id, broker);
+        self.partitions.entry(id).or_default().rebuilding.insert(broker);
+    }
+
+    pub(super) fn is_rebuilding(&self, id: PartitionId, broker: NodeId) -> bool {
+        self.partitions.get(&id).is_some_and(|history| history.rebuilding.contains(&broker))
     }
 
     /// A replica that begins outside the ISR lacks the log, as one does after an unclean stop.
@@ -630,6 +641,7 @@ impl PartitionHistory {
             || (is_first && partition.isr.len() < partition.replicas.len());
         self.leaderless_since =
             partition.leader.is_none().then(|| self.leaderless_since.unwrap_or(now));
+        self.rebuilding.retain(|node| self.state.is_in_isr(*node) || !partition.is_in_isr(*node));
         self.state = partition.clone();
     }
 

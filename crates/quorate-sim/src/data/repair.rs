@@ -308,6 +308,7 @@ impl<R: Replication> DataSimulation<R> {
                 !is_dead(node)
                     && !partition.is_presumed_empty(**node)
                     && !partition.is_unfinished_copy(**node)
+                    && !self.invariants.is_rebuilding(id, **node)
             };
             let lacks_second_log = self.invariants.has_watermarks
                 && self.invariants.settings.min_isr > 1

@@ -107,6 +107,20 @@ impl SegmentLog {
         Ok(())
     }
 
+    /// Writes a damaged header again while the segments before it exist. Without them, the log
+    /// could not be opened.
+    pub(super) fn mend_header(&mut self, number: u64) -> io::Result<()> {
+        if catch_damage(Scan::new(&self.files, number))?.is_ok() {
+            return Ok(());
+        }
+        if number == self.tail.number {
+            self.sync()?;
+        }
+
+        // Further damage must not prevent the trim that removes it.
+        catch_damage(self.find_hole(number, None)).map(drop)
+    }
+
     fn find_hole(&mut self, number: u64, scan: Option<Scan>) -> io::Result<Option<Scan>> {
         let begin = || Scan::at_or_before(&self.files, self.first_number(), number);
         let mut scan = scan.map_or_else(begin, Ok)?;

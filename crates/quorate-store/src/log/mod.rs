@@ -402,7 +402,12 @@ impl SegmentLog {
     pub(crate) fn delete_excluded_segments(&mut self) -> io::Result<()> {
         // No flush must write to the segment while a mended header moves it to a new file.
         if self.finished.is_empty() {
-            let _ = self.sync_journaled();
+            // A trim must work on a full disk, but a failed sync has cut the file.
+            use io::ErrorKind::{InvalidData, ResourceBusy};
+            match self.sync_journaled() {
+                Err(error) if matches!(error.kind(), InvalidData | ResourceBusy) => {}
+                result => result?,
+            }
         }
 
         // The first copy shares the sync of the directory. The second one is for a full disk.
@@ -644,6 +649,7 @@ impl ReplicaLog for SegmentLog {
 
         let first = self.segment_of(start.offset).number;
         if first > self.first_number() {
+            self.mend_header(first)?;
             self.set_range(first, self.tail.number)?;
             self.finished.retain(|segment| segment.number >= first);
             self.on_segments_changed();

@@ -1,6 +1,7 @@
 //! Logs whose syncs all go to the journal.
 
-use quorate_broker::replicas::RemovalReason;
+use quorate_broker::__private::store::ReplicaAccess;
+use quorate_broker::replicas::{PartitionReplica, RemovalReason};
 use quorate_storage::vfs::replace_file;
 use quorate_types::{DiskSpace, Rng};
 
@@ -238,4 +239,18 @@ fn a_journal_of_the_first_format_is_replayed() {
     let stored = include_bytes!("journal-1.bin");
     replace_file(&cluster.node(A).files, "/data/journal-67108864".as_ref(), stored).unwrap();
     assert_eq!(cluster.entries_after_power_failure(A), ["first", &"2".repeat(5000)]);
+}
+
+#[test]
+fn a_sync_that_fails_during_a_trim_is_reported() {
+    let mut cluster = Cluster::with_journals(&ALL);
+    cluster.commit(A, id(1, 1), "second");
+    cluster.node(B).files.fail_syncs(0, 1);
+
+    let replicas = cluster.node(B).storage.replicas();
+    let trim = |replica: &mut PartitionReplica<SegmentLog>| {
+        replica.call_log(SegmentLog::delete_excluded_segments)
+    };
+    assert!(replicas.with_replica(partition(), trim).unwrap().is_err());
+    assert_eq!(cluster.entries_after_power_failure(B), ["first", "second"]);
 }

@@ -79,7 +79,7 @@ impl DataSimulation<Store> {
 
         self.store.failed_replicas.insert((broker, id));
         self.faults.lost_disks += 1;
-        self.invariants.on_replica_damaged(id, broker);
+        self.invariants.on_replica_failed(id, broker);
         if let Some(process) = self.process(broker) {
             process.has_storage_fault = true;
         }
