@@ -55,6 +55,9 @@ pub(crate) fn parse_journal_name(name: &str) -> Option<u64> {
 /// Consecutive bytes of a segment, and their position.
 type Run = (u64, Vec<u8>);
 
+/// The segment and the position at which a fragment ends, and its place in the journal's file.
+type Fragment = ((u64, u64), u64);
+
 /// The journal of one directory.
 #[derive(Debug)]
 pub(crate) struct Journal {
@@ -98,8 +101,7 @@ struct Contents {
 struct Writer {
     file: Option<Arc<dyn VfsFile>>,
     bytes: u64,
-    /// For each log: the segment and the end of each fragment, and its place in this file.
-    fragments: BTreeMap<PartitionId, Vec<((u64, u64), u64)>>,
+    fragments: BTreeMap<PartitionId, Vec<Fragment>>,
     is_sealed: bool,
     /// The process must not delete the file any more.
     is_closed: bool,
