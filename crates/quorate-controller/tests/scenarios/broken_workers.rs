@@ -276,7 +276,8 @@ fn a_failover_does_not_turn_an_unrelated_crash_into_a_failed_test() {
 }
 
 #[test]
-fn a_quarantine_ends_by_itself_and_doubles_also_across_a_failover() {
+#[ignore = "slow, so CI runs it"]
+fn slow_a_quarantine_ends_by_itself_and_doubles_also_across_a_failover() {
     let mut site = ScriptedWorkers::new(4, 4);
     site.killers.insert(0, Duration::ZERO);
     site.restart(site.owner_of(0));

@@ -95,7 +95,8 @@ fn the_entries_of_abandoned_shards_are_removed_before_their_topic() {
 }
 
 #[test]
-fn a_last_owner_is_found_behind_more_shards_than_one_run_searches() {
+#[ignore = "slow, so CI runs it"]
+fn slow_a_last_owner_is_found_behind_more_shards_than_one_run_searches() {
     let mut cluster = settled(1);
     cluster.run(2 * SESSION, &[]);
     for (name, count) in [("first", 6_000), ("second", 6_000), ("last", 1)] {

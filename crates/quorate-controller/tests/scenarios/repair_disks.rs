@@ -228,7 +228,8 @@ fn many_quick_copies_fill_no_disk_although_controllers_fail_over() {
 }
 
 #[test]
-fn a_copy_that_was_taken_back_is_not_repeated_for_an_hour_if_its_leader_is_silent() {
+#[ignore = "slow, so CI runs it"]
+fn slow_a_copy_that_was_taken_back_is_not_repeated_for_an_hour_if_its_leader_is_silent() {
     let mut store = Store::new("----");
     (1..=3).for_each(|id| store.restart(id, Measuring::Unsupported));
     store.storage(4).copy_rate = GIB;
@@ -315,7 +316,8 @@ fn a_receiver_that_crawls_does_not_hold_up_the_other_partitions() {
 }
 
 #[test]
-fn a_long_copy_survives_a_pause_near_its_end() {
+#[ignore = "slow, so CI runs it"]
+fn slow_a_long_copy_survives_a_pause_near_its_end() {
     let mut store = store_with("-----", 3600 * MIB);
     store.storage(4).copy_rate = MIB;
     store.drain(1);
@@ -533,7 +535,8 @@ fn repair_empty_replicas(replicas: i32, has_empty_broker: bool) -> u64 {
 }
 
 #[test]
-fn a_thousand_empty_replicas_are_restored_within_seconds() {
+#[ignore = "slow, so CI runs it"]
+fn slow_a_thousand_empty_replicas_are_restored_within_seconds() {
     for has_empty_broker in [false, true] {
         assert!(repair_empty_replicas(1000, has_empty_broker) <= 6);
     }

@@ -78,7 +78,8 @@ fn the_best_receiver_is_awaited_while_it_restarts_or_briefly_cannot_measure() {
 }
 
 #[test]
-fn a_copy_of_unknown_size_fills_a_disk_only_once_in_an_hour() {
+#[ignore = "slow, so CI runs it"]
+fn slow_a_copy_of_unknown_size_fills_a_disk_only_once_in_an_hour() {
     let mut store = Store::new("----");
     (1..=4).for_each(|id| store.restart(id, Measuring::OnlyDisk));
     store.storage(4).copy_rate = GIB;

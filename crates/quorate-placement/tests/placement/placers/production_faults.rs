@@ -88,7 +88,8 @@ fn count_slowly(items: impl Iterator + Clone) -> usize {
 }
 
 #[test]
-fn scanning_all_brokers_for_the_rack_of_each_candidate() {
+#[ignore = "slow, so CI runs it"]
+fn slow_scanning_all_brokers_for_the_rack_of_each_candidate() {
     assert_finds(PlacerProperty::LinearCost, |rng, spec, brokers| {
         let factor = spec.validate(brokers)?;
         let place_partition = |_| {
