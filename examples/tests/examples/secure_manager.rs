@@ -110,8 +110,10 @@ fn the_guide_has_the_code_of_its_example() {
 
     let excerpt = unindent(code_block("rust,ignore", "BrokerSpec"));
     assert!(unindent(include_str!("../../blob_store/main.rs")).contains(&excerpt), "{excerpt}");
-    let excerpt = unindent(code_block("rust,ignore", "TlsStream"));
-    assert!(unindent(include_str!("../../blob_store/node.rs")).contains(&excerpt), "{excerpt}");
+    for text in ["TlsStream", "ClientAuthorizer"] {
+        let excerpt = unindent(code_block("rust,ignore", text));
+        assert!(unindent(include_str!("../../blob_store/node.rs")).contains(&excerpt), "{excerpt}");
+    }
 }
 
 #[test]
