@@ -73,8 +73,12 @@ impl HostedReplica {
     }
 
     /// The room that a copy of the replica may need on another node.
+    ///
+    /// The controller takes the size of an unfinished copy for room that is already used. So this
+    /// omits the bytes that the disk's free space does not show yet.
     pub(crate) fn needed_bytes(&self) -> u64 {
-        self.log_bytes() + self.sizes.scratch.load(Ordering::Relaxed) + self.reserved_bytes()
+        let stored = self.log_bytes().saturating_sub(self.sizes.unsynced.load(Ordering::Relaxed));
+        stored + self.sizes.scratch.load(Ordering::Relaxed) + self.reserved_bytes()
     }
 
     pub(crate) fn other_bytes(&self) -> u64 {

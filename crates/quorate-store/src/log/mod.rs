@@ -64,6 +64,8 @@ const MIN_SUMMARIZED_BYTES: u64 = 128 << 10;
 pub(crate) struct LogSizes {
     /// The bytes of all segments.
     pub segments: AtomicU64,
+    /// Those of them that may be only in memory.
+    pub unsynced: AtomicU64,
     /// The bytes that were cut and are kept, or wait to be mended.
     pub other: AtomicU64,
     /// The bytes of the checkpoint, of unfinished ones, and of the state's own files.
@@ -290,8 +292,9 @@ impl SegmentLog {
         debug_assert!(sync.end <= self.end(), "a sync counts across a truncation");
         self.synced_end = self.synced_end.max(sync.end);
         self.has_unsynced_names &= sync.directory.is_none();
-        if self.synced_end == self.end() && !is_in_journal {
-            self.unsynced = None;
+        if self.synced_end == self.end() {
+            self.sizes.unsynced.store(0, Ordering::Relaxed);
+            self.unsynced.take_if(|_| !is_in_journal);
         }
     }
 
@@ -563,6 +566,7 @@ impl ReplicaLog for SegmentLog {
         }
 
         let (bytes, header_bytes) = self.tail.encode(&self.files, entries);
+        self.sizes.unsynced.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         self.sizes.segments.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         self.appended_bytes = self.appended_bytes.wrapping_add(bytes.len());
         self.unsynced_tail().append(bytes.into());
@@ -625,6 +629,7 @@ impl ReplicaLog for SegmentLog {
 
         self.tail = tail;
         self.synced_end = self.end();
+        self.sizes.unsynced.store(0, Ordering::Relaxed);
         self.damaged.get_mut().values_mut().for_each(|scan| *scan = None);
         self.on_segments_changed();
         self.measure_other_files().map_err(io::Error::other)

@@ -254,3 +254,20 @@ fn a_sync_that_fails_during_a_trim_is_reported() {
     assert!(replicas.with_replica(partition(), trim).unwrap().is_err());
     assert_eq!(cluster.entries_after_power_failure(B), ["first", "second"]);
 }
+
+#[test]
+fn a_measurement_omits_the_entries_that_are_only_in_memory() {
+    let mut cluster = Cluster::with_journals(&[A]);
+    let TestNode { storage, directory, files, .. } = cluster.node(A);
+    files.set_space(Some(DiskSpace { available_bytes: 1 << 30, total_bytes: 1 << 30 }));
+    let replicas = storage.replicas().clone();
+    let mut size = || storage.measure(directory, &[partition()]).unwrap().unwrap().replica_bytes[0];
+
+    let before = size();
+    let entry = encode_write(id(1, 1), WallTime(0), &[0; 1000]);
+    replicas.with_replica(partition(), |replica| replica.append(entry).unwrap());
+    assert_eq!(size(), before);
+
+    replicas.with_replica(partition(), |replica| replica.call_log(SegmentLog::sync).unwrap());
+    assert!(size() > before + 1000);
+}
