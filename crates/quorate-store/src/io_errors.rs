@@ -21,6 +21,11 @@ pub(crate) fn is_damage(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::InvalidData
 }
 
+/// Whether the error is neither damage in one log nor temporary, and so concerns the whole disk.
+pub(crate) fn fails_directory(error: &io::Error) -> bool {
+    !is_damage(error) && error.kind() != io::ErrorKind::ResourceBusy
+}
+
 /// Also names the file.
 pub(crate) fn classify(path: &Path, error: io::Error) -> io::Error {
     let text = format!("{}: {error}", path.display());

@@ -15,6 +15,7 @@ use std::time::Duration;
 use quorate_metadata::PartitionId;
 use quorate_types::{DirectoryId, MonoTime};
 
+use crate::io_errors::fails_directory;
 use crate::log::{Journal, JournalFile, LogSync};
 
 const MAX_SHARED_BYTES: usize = 64 << 10;
@@ -43,9 +44,8 @@ pub(crate) struct SegmentFlush {
 impl SegmentFlush {
     /// Returns only the errors that do not concern the whole directory.
     pub(crate) fn run(&self) -> io::Result<()> {
-        use io::ErrorKind::{InvalidData, ResourceBusy};
         match self.journal.flush(&self.file, self.partition) {
-            Err(error) if !matches!(error.kind(), InvalidData | ResourceBusy) => {
+            Err(error) if fails_directory(&error) => {
                 self.journal.directory.fail(error);
                 Ok(())
             }

@@ -49,7 +49,7 @@ use self::sync::UnsyncedFile;
 pub(crate) use self::sync::{FinishedSync, LogSync};
 pub(crate) use self::trimming::SegmentLimits;
 use crate::history::LogHistory;
-use crate::io_errors::{catch_damage, lacks_descriptor};
+use crate::io_errors::{catch_damage, fails_directory, lacks_descriptor};
 use crate::requests::{MAX_ENTRY_BYTES, StoreError};
 use crate::watermarks::{MAX_EPOCHS, WatermarkSlot};
 use crate::writers::time_of_write;
@@ -404,13 +404,12 @@ impl SegmentLog {
 
     pub(crate) fn delete_excluded_segments(&mut self) -> io::Result<()> {
         // No flush must write to the segment while a mended header moves it to a new file.
-        if self.finished.is_empty() {
-            // A trim must work on a full disk, but a failed sync has cut the file.
-            use io::ErrorKind::{InvalidData, ResourceBusy};
-            match self.sync_journaled() {
-                Err(error) if matches!(error.kind(), InvalidData | ResourceBusy) => {}
-                result => result?,
-            }
+        // A trim must work on a full disk, but a failed sync has cut the file.
+        if self.finished.is_empty()
+            && let Err(error) = self.sync_journaled()
+            && fails_directory(&error)
+        {
+            return Err(error);
         }
 
         // The first copy shares the sync of the directory. The second one is for a full disk.
