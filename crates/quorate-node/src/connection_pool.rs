@@ -9,9 +9,9 @@
 //!
 //! A login that expires is renewed on the same connection, between two requests.
 //!
-//! When a peer closes an established connection, the node reconnects at once even if it has no
-//! request. If the new connection is refused, the peer's process is gone, and
-//! [`PoolEvent::PeerDown`] reports that long before a timeout would.
+//! A refused connection shows that the peer's process is gone, and [`PoolEvent::PeerDown`] reports
+//! that long before a timeout would. To find out, the node reconnects at once when a peer closes an
+//! established connection, even if it has no request.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -73,7 +73,7 @@ pub enum PoolEvent {
         /// The peer's error message.
         reason: String,
     },
-    /// An established connection was closed and the next one refused: the peer's process is gone.
+    /// A connection was refused: the peer's process is gone.
     PeerDown {
         /// The peer.
         address: Address,
@@ -112,8 +112,6 @@ enum ConnectionState {
 #[derive(Debug)]
 struct PeerConnection {
     state: ConnectionState,
-    /// Whether an established connection was closed and the peer may be gone.
-    may_be_down: bool,
     protocol: ConnectionProtocol,
     /// When to renew the login.
     renew_login_at: Option<MonoTime>,
@@ -131,7 +129,6 @@ impl PeerConnection {
     fn new(protocol: ConnectionProtocol) -> PeerConnection {
         PeerConnection {
             state: ConnectionState::Disconnected { until: MonoTime::ZERO },
-            may_be_down: false,
             protocol,
             renew_login_at: None,
             reported_login_error: None,
@@ -321,10 +318,10 @@ impl ConnectionPool {
                 self.continue_handshake(now, &address, first);
             }
             NodeInput::ConnectFailed { refused, .. } => {
-                // A peer that is merely silent may still be alive.
-                let is_down = std::mem::take(&mut connection.may_be_down) && refused;
                 self.mark_disconnected(now, &address);
-                if is_down {
+
+                // A peer that is merely silent may still be alive.
+                if refused {
                     self.events.push_back(PoolEvent::PeerDown { address });
                 }
             }
@@ -355,8 +352,7 @@ impl ConnectionPool {
             || connection.renew_login_at.is_some();
 
         // A dying process may accept one more connection before its listener is closed. Then the
-        // next attempt after the backoff finds out.
-        connection.may_be_down |= was_established;
+        // next request finds out.
         self.mark_disconnected(now, address);
         if was_established {
             self.connect(address);
@@ -370,9 +366,6 @@ impl ConnectionPool {
 
         self.metrics.record_response(frame);
         connection.partial_response = None;
-
-        // The peer is alive.
-        connection.may_be_down = false;
 
         // Responses come in the order of the requests. A frame without a request is a violation of
         // the protocol.
@@ -427,8 +420,6 @@ impl ConnectionPool {
             return;
         }
 
-        // A peer that is merely silent may still be alive.
-        connection.may_be_down = false;
         if let Some(id) = connection.sent.pop_front().and_then(|sent| sent.id) {
             let result = Err(OutboundError::TimedOut);
             self.events.push_back(PoolEvent::Response { id, result, is_sent: true });
@@ -549,7 +540,7 @@ impl ConnectionPool {
         let is_renewal_due = connection.renew_login_at.is_some_and(|at| at <= now);
         match connection.state {
             ConnectionState::Disconnected { until }
-                if until <= now && connection.is_connection_needed() =>
+                if until <= now && !connection.queued.is_empty() =>
             {
                 self.connect(address);
             }
@@ -631,16 +622,11 @@ impl ConnectionPool {
 }
 
 impl PeerConnection {
-    /// Whether there are requests to send, or a connection has to show whether the peer is gone.
-    fn is_connection_needed(&self) -> bool {
-        self.may_be_down || !self.queued.is_empty()
-    }
-
     fn deadline(&self) -> Option<MonoTime> {
         let queued = self.queued.iter().map(|request| request.timer.deadline()).min();
         let sent = self.sent.front().map(|sent| sent.timer.deadline());
         let next_action = match self.state {
-            ConnectionState::Disconnected { until } if self.is_connection_needed() => Some(until),
+            ConnectionState::Disconnected { until } if !self.queued.is_empty() => Some(until),
             ConnectionState::Ready { .. } if self.sent.is_empty() => self.renew_login_at,
             _ => None,
         };

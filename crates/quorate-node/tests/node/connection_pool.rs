@@ -280,7 +280,7 @@ fn after_a_failure_the_next_connection_waits_for_the_backoff() {
     test.send(1, vote_request());
     let conn = test.requested_connection();
     test.pool.handle(test.now, NodeInput::ConnectFailed { conn, refused: true });
-    assert_eq!(test.events(), ["1 Disconnected"]);
+    assert_eq!(test.events(), ["1 Disconnected", "peer:9093 is down"]);
     test.send(2, vote_request());
     assert!(test.take_outputs().is_empty());
     assert_eq!(test.pool.deadline(), Some(test.now + BACKOFF));
@@ -289,7 +289,7 @@ fn after_a_failure_the_next_connection_waits_for_the_backoff() {
 }
 
 #[test]
-fn a_peer_is_down_only_if_an_established_connection_broke_and_the_next_is_refused() {
+fn a_peer_is_down_only_if_it_refuses_a_connection() {
     let outcome = |established: bool, refused: bool| {
         let (mut test, conn) = if established {
             PoolTest::with_connection(&VERSIONS)
@@ -315,29 +315,39 @@ fn a_peer_is_down_only_if_an_established_connection_broke_and_the_next_is_refuse
     };
     assert_eq!(outcome(true, true), ["peer:9093 is down"]);
     assert!(outcome(true, false).is_empty());
-    assert_eq!(outcome(false, true), ["2 Disconnected"]);
+    assert_eq!(outcome(false, true), ["2 Disconnected", "peer:9093 is down"]);
     assert_eq!(outcome(false, false), ["2 Disconnected"]);
 }
 
 #[test]
-fn a_dying_peer_that_accepts_one_more_connection_is_found_down() {
-    let (mut test, conn) = PoolTest::with_connection(&VERSIONS);
-    test.take_outputs();
-    // The kernel of the peer still accepts a connection, then resets it.
-    test.pool.handle(test.now, NodeInput::Closed { conn, by_peer: true });
-    let second = test.requested_connection();
-    test.pool.handle(test.now, NodeInput::Connected { conn: second });
-    test.take_outputs();
-    test.pool.handle(test.now, NodeInput::Closed { conn: second, by_peer: true });
-    assert_eq!(test.events(), ["1 Disconnected"]);
-    assert!(test.pool.deadline().is_some(), "the node reconnects");
-    test.advance_time(BACKOFF);
-    let third = test.requested_connection();
-    test.pool.handle(test.now, NodeInput::ConnectFailed { conn: third, refused: true });
-    assert_eq!(test.events(), ["peer:9093 is down"]);
-    // This is reported once, and there is no further attempt without a request.
-    test.advance_time(BACKOFF);
-    assert!(test.take_outputs().is_empty() && test.pool.deadline().is_none());
+fn a_dying_peer_that_resets_one_more_connection_is_found_down() {
+    for fails_in_tls_handshake in [false, true] {
+        let (mut test, conn) = PoolTest::with_connection(&VERSIONS);
+        test.take_outputs();
+        test.pool.handle(test.now, NodeInput::Closed { conn, by_peer: true });
+
+        // The kernel of the peer still accepts a connection, and then resets it.
+        let second = test.requested_connection();
+        if fails_in_tls_handshake {
+            test.pool.handle(test.now, NodeInput::ConnectFailed { conn: second, refused: false });
+        } else {
+            test.pool.handle(test.now, NodeInput::Connected { conn: second });
+            test.take_outputs();
+            test.pool.handle(test.now, NodeInput::Closed { conn: second, by_peer: true });
+        }
+        assert_eq!(test.events(), ["1 Disconnected"]);
+
+        // Raft retries its request.
+        test.send(2, vote_request());
+        test.advance_time(BACKOFF);
+        let third = test.requested_connection();
+        test.pool.handle(test.now, NodeInput::ConnectFailed { conn: third, refused: true });
+        assert_eq!(test.events(), ["2 Disconnected", "peer:9093 is down"]);
+
+        // There is no further attempt without a request.
+        test.advance_time(BACKOFF);
+        assert!(test.take_outputs().is_empty() && test.pool.deadline().is_none());
+    }
 }
 
 #[test]
