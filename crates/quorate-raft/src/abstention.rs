@@ -57,6 +57,26 @@ impl<P> Raft<P> {
         self.abstention.is_some()
     }
 
+    /// Whether this node is the only voter, has an empty log, and waits for
+    /// [`allow_first_election`](Self::allow_first_election).
+    pub fn is_first_election_deferred(&self) -> bool {
+        self.config.defers_first_election
+            && self.log_end() == Offset::ZERO
+            && self.voters().len() == 1
+            && self.is_voter()
+    }
+
+    /// Ends the wait of [`Config::defers_first_election`](crate::Config::defers_first_election).
+    /// Afterwards, drain the outputs with [`poll`](Self::poll).
+    pub fn allow_first_election(&mut self, now: MonoTime) {
+        self.advance_time(now);
+        if self.is_first_election_deferred() {
+            self.timer.schedule_campaign(self.now);
+        }
+        self.config.defers_first_election = false;
+        self.run_due_actions();
+    }
+
     pub(crate) fn update_abstention(&mut self) {
         if self.abstention == Some(Abstention::AwaitingLeader)
             && let Some(end) = self.leader_high_watermark()

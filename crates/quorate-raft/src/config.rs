@@ -48,6 +48,10 @@ pub struct Config {
     /// Whether Raft itself fails a request after its timeout, which is the default. Turn this off
     /// if your transport has its own timeouts, and reports the end of every request.
     pub times_out_requests: bool,
+    /// Whether an only voter with an empty log waits for
+    /// [`Raft::allow_first_election`](crate::Raft::allow_first_election) before it leads. The driver
+    /// can then check that the cluster does not exist already. The default is `false`.
+    pub defers_first_election: bool,
     /// The delay before a peer that has failed is tried again.
     pub retry_backoff: Duration,
     /// The longest delay before a successor of a resigned leader campaigns.
@@ -114,6 +118,7 @@ impl Config {
             fetch_timeout: Duration::from_millis(2000),
             request_timeout: Duration::from_millis(2000),
             times_out_requests: true,
+            defers_first_election: false,
             retry_backoff: Duration::from_millis(20),
             max_election_backoff: Duration::from_millis(1000),
             fetch_max_wait: Duration::from_millis(500),

@@ -300,7 +300,7 @@ impl<P> Raft<P> {
     }
 
     pub(crate) fn can_campaign(&self) -> bool {
-        if self.is_outdated_copy() || self.is_abstaining() {
+        if self.is_outdated_copy() || self.is_abstaining() || self.is_first_election_deferred() {
             return false;
         }
 

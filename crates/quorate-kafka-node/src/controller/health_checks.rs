@@ -43,7 +43,7 @@ use crate::health::{
     DurabilityScan, HealthReport, HealthRequest, MAX_EXAMPLES, MIN_INSYNC_REPLICAS, MetadataReport,
     Outage, PartitionScan, Problem, ProblemData, ProblemKind, VoterAddress, balancer_notes,
     balancer_problems, broker_problems, certificate_problems, default_min_isr, format_count,
-    lookup_problem, quorum_problems, refused_brokers_problem, scram_problem,
+    lookup_problem, lost_log_problem, quorum_problems, refused_brokers_problem, scram_problem,
     slow_controller_problems, split_brain_problem, storage_problems, unknown_voters_problem,
     version_notes, wrong_address_problem,
 };
@@ -483,6 +483,8 @@ impl CheckedNode<'_> {
         let wrong_addresses = self.replica.quorum.raft().wrong_addresses();
         own_problems.extend(wrong_addresses.iter().map(wrong_address_problem));
         own_problems.extend(self.logs_in_with_scram.then(|| scram_problem(node)));
+        own_problems
+            .extend(self.replica.quorum.raft().is_abstaining().then(|| lost_log_problem(node)));
         let refused = self.replica.quorum.refused_brokers(now.mono);
         own_problems.extend(refused_brokers_problem(&self.published.image, refused));
 

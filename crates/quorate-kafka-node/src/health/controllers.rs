@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_metadata::MetadataImage;
 use quorate_node::io::Address;
 use quorate_node::metrics::{Readiness, StorageMetrics};
+use quorate_node::quorum::LOST_LOG_ADVICE;
 use quorate_raft::WrongAddress;
 use quorate_types::{NodeId, ReplicaKey, Uuid};
 
@@ -37,6 +38,15 @@ pub(crate) fn unknown_voters_problem(node: NodeId) -> Problem {
     let summary = format!("Controller {node} does not know the voters");
     Problem {
         detail: Some(Readiness::VotersUnknown.to_string()),
+        ..Problem::new(ProblemKind::NotVoting, Some(node), summary)
+    }
+}
+
+/// The problem of a voter that abstains from elections.
+pub(crate) fn lost_log_problem(node: NodeId) -> Problem {
+    let summary = format!("Controller {node} has lost its log");
+    Problem {
+        detail: Some(LOST_LOG_ADVICE.to_owned()),
         ..Problem::new(ProblemKind::NotVoting, Some(node), summary)
     }
 }

@@ -41,8 +41,8 @@ use quorate_types::{NodeId, WallTime};
 pub use self::balancer::{balancer_notes, balancer_problems};
 pub use self::controllers::{SCRAM_BETWEEN_CONTROLLERS, add_controller_problems, storage_problems};
 pub(crate) use self::controllers::{
-    refused_brokers_problem, scram_problem, split_brain_problem, unknown_voters_problem,
-    wrong_address_problem,
+    lost_log_problem, refused_brokers_problem, scram_problem, split_brain_problem,
+    unknown_voters_problem, wrong_address_problem,
 };
 pub(crate) use self::durability::DurabilityScan;
 pub(crate) use self::partitions::{MIN_INSYNC_REPLICAS, Outage, PartitionScan};

@@ -246,11 +246,15 @@ fn a_controller_that_is_formatted_as_the_only_voter_stops_when_the_real_leader_r
     let leader = cluster.wait_until_ready();
     let id = CONTROLLERS.into_iter().find(|id| *id != leader).unwrap();
 
-    // It elects itself at once, so its checks at the start see a log without any commit.
     cluster.kill(id);
     let alone = VoterSet::default().with_voter(id, voters.get(id).unwrap().clone());
     format_again(&mut cluster, id, &alone);
+
+    // No peer can tell it that the cluster exists, so it elects itself.
+    cluster.cut_off(id);
     cluster.start(id);
+    assert!(cluster.run_until(Duration::from_secs(10), |cluster| cluster.is_leader(id)));
+    cluster.heal_network();
 
     assert_stops_for_diverged_log(&mut cluster, id, "only voter");
 }

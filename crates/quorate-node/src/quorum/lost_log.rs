@@ -15,12 +15,16 @@
 //!    A candidate that is not among its voters cannot be asked, and waits for any peer's response.
 //! 3. If a peer names the voter, the voter [abstains](quorate_raft::Raft::abstain_until_caught_up)
 //!    from elections. A marker file keeps that decision across restarts.
+//! 4. An only voter needs no vote, and would lead a second, empty cluster. So it leads only after
+//!    all bootstrap servers have responded, or after [`MAX_FIRST_ELECTION_DELAY`]. If a peer names
+//!    it, it stops.
 //!
 //! A silent peer proves nothing, and neither does an error. Waiting for such a peer would keep a
 //! new cluster from starting without its last voter. `docs/guarantees.md` lists the consequences.
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
 use quorate_protocol::extensions::{Extension, RegisteredControllers};
 use quorate_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse, Response};
@@ -34,11 +38,21 @@ use super::outbound_requests::PeerClient;
 use super::outbox::Outbox;
 use crate::connection_pool::OutboundError;
 use crate::disk::DiskJob;
-use crate::io::{Address, NodeOutput};
+use crate::io::{Address, NodeFailure, NodeOutput};
 
 /// The file that exists while the voter abstains. It is beside the log, so that it cannot outlive
 /// the log and keep the voters of a new cluster from voting.
 const MARKER_FILE: &str = "__cluster_metadata-0/abstaining-voter";
+
+/// Kafka's recipe for a new quorum starts the first voter before its bootstrap servers exist, so an
+/// only voter cannot wait for them without a limit.
+const MAX_FIRST_ELECTION_DELAY: Duration = Duration::from_secs(5);
+
+/// What happens to a voter that has lost its log, and what the operator can do.
+pub const LOST_LOG_ADVICE: &str = "it does not vote until it has caught up with a leader, which \
+    the other voters must elect, so start them. If a majority has lost its logs, run `quorate \
+    recover` with the directory of a controller that still has its log, with that of a broker, or \
+    with a backup. If none is left, stop all nodes and format a new cluster with a new id";
 
 /// Whether the voter of this directory had lost its log, and had not caught up when it stopped.
 pub fn has_abstention_marker(vfs: &dyn Vfs, log_dir: &Path) -> bool {
@@ -59,6 +73,10 @@ pub(super) struct LostLogCheck {
     silent_peers: BTreeMap<Peer, Option<u64>>,
     /// Until then, any silent peer may only be slower than a candidate.
     silent_after: MonoTime,
+    /// When an only voter stops waiting for the silent peers.
+    first_election_at: MonoTime,
+    /// Whether a peer has named this voter.
+    is_named: bool,
     /// Whether the log is empty, and no peer has named this voter.
     is_in_doubt: bool,
     has_response: bool,
@@ -78,6 +96,8 @@ impl LostLogCheck {
         LostLogCheck {
             silent_peers: peers.filter(|_| is_in_doubt).map(|peer| (peer, None)).collect(),
             silent_after: now + local.config.raft.election_timeout / 2,
+            first_election_at: now + MAX_FIRST_ELECTION_DELAY,
+            is_named: false,
             is_in_doubt,
             has_response: false,
             asked_leader: None,
@@ -103,6 +123,14 @@ impl LostLogCheck {
         };
         let may_know = vote.last.offset > Offset::ZERO && is_unasked;
         may_know || (!self.silent_peers.is_empty() && now < self.silent_after)
+    }
+
+    /// When an only voter with an empty log may lead, if it waits for that.
+    pub(super) fn first_election_due(&self, local: &LocalReplica) -> Option<MonoTime> {
+        if self.is_named || !local.raft.is_first_election_deferred() {
+            return None;
+        }
+        Some(if self.silent_peers.is_empty() { MonoTime::ZERO } else { self.first_election_at })
     }
 
     /// Stores Raft's decision, and sends the requests that are due.
@@ -167,8 +195,10 @@ impl LostLogCheck {
 
         self.silent_peers.remove(&peer);
         self.has_response = true;
-        matches!(result, Ok(Response::DescribeCluster(response))
-            if is_registered(response, &local.config.cluster_id, local.raft.id()))
+        let is_named = matches!(result, Ok(Response::DescribeCluster(response))
+            if is_registered(response, &local.config.cluster_id, local.raft.id()));
+        self.is_named |= is_named;
+        is_named
     }
 }
 
@@ -184,7 +214,21 @@ fn peer_address(local: &LocalReplica, peer: &Peer) -> Option<Address> {
     }
 }
 
-/// Kafka's controllers, and ours before 0.3.0, list the controllers as the response's brokers.
+/// The error of an only voter that a peer has named.
+pub(super) fn second_cluster_error(local: &LocalReplica) -> NodeFailure {
+    NodeFailure::InvalidConfig(format!(
+        "controller {} was formatted as the only voter of a new cluster, but another controller knows \
+         it from the existing cluster {cluster_id}. It stops, because it would lead a second, empty \
+         cluster. To join the existing one, move the metadata directory that `format` has just written \
+         away, and run `quorate format --config FILE --cluster-id {cluster_id} --no-initial-controllers`; \
+         see docs/operations/running.md#replacing-a-damaged-controller. If the other voters are no \
+         majority, see docs/recovery.md",
+        local.raft.id(),
+        cluster_id = local.config.cluster_id,
+    ))
+}
+
+/// Kafka's controllers list the controllers as the response's brokers.
 fn is_registered(response: &DescribeClusterResponse, cluster_id: &str, id: NodeId) -> bool {
     let is_listed = response.brokers.iter().any(|controller| controller.broker_id == id.0);
     let in_log = RegisteredControllers::find_in(&response.unknown_tags).unwrap_or_default();

@@ -71,8 +71,8 @@ use self::divergence_check::{DivergenceChecker, DivergenceChecks};
 use self::handover::{Handover, OWN_REQUEST};
 use self::local_replica::LocalReplica;
 use self::log_reads::CommittedReader;
-use self::lost_log::LostLogCheck;
-pub use self::lost_log::has_abstention_marker;
+pub use self::lost_log::{LOST_LOG_ADVICE, has_abstention_marker};
+use self::lost_log::{LostLogCheck, second_cluster_error};
 use self::membership::MembershipReporter;
 pub use self::membership::read_disk_replacement;
 pub use self::observer_identity::restore_observer_id;
@@ -218,6 +218,7 @@ impl Quorum {
         config.raft.bootstrap_server_count = config.bootstrap_servers.len();
         // The connection pool knows when a request was written, and whether its response arrives.
         config.raft.times_out_requests = false;
+        config.raft.defers_first_election = !config.bootstrap_servers.is_empty();
 
         let end = boot.log.end;
         let epoch_history = boot.log.history.clone();
@@ -272,13 +273,15 @@ impl Quorum {
     }
 
     fn abstain(&mut self, now: Now) {
+        if self.local.raft.is_first_election_deferred() {
+            return self.outbox.report(QuorumEvent::Fatal(second_cluster_error(&self.local)));
+        }
+
         self.local.raft.abstain_until_caught_up(now.mono);
         if self.local.raft.is_abstaining() {
+            let id = self.local.raft.id();
             self.outbox.warn(format!(
-                "controller {} has run before, but has lost its log; it does not vote until it has \
-                 caught up with a leader, which the other voters must elect. Start them, or, if a \
-                 majority has lost its logs, run `quorate recover`",
-                self.local.raft.id()
+                "controller {id} has run before, but has lost its log; {LOST_LOG_ADVICE}"
             ));
         }
         self.execute_raft_outputs(now);
@@ -292,6 +295,10 @@ impl Quorum {
         self.peers.pool.tick(now.mono);
         self.process_pending_inputs(now);
 
+        if self.lost_log_check.first_election_due(&self.local).is_some_and(|at| at <= now.mono) {
+            self.local.raft.allow_first_election(now.mono);
+            self.process_raft_outputs(now);
+        }
         if self.local.raft.deadline().is_some_and(|deadline| deadline <= now.mono) {
             self.step_raft(now, RaftInput::Tick);
         }
@@ -323,6 +330,7 @@ impl Quorum {
             self.local.raft.deadline(),
             self.peers.pool.deadline(),
             self.divergence_checks.deadline(),
+            self.lost_log_check.first_election_due(&self.local),
             self.requests.deadline(),
             Some(self.snapshot_scheduler.deadline()),
         ];

@@ -34,8 +34,9 @@ pub(super) async fn check(survey: &Survey, request: &HealthRequest, node: NodeId
     // One of several quorums cannot tell what the brokers of the others need.
     health.check_own_problems(survey);
 
-    // A controller without voters ends a rolling restart, which would spread its mistake. Only
-    // those controllers may be restarted, because that is how their settings are corrected.
+    // A controller without voters ends a rolling restart, which would spread its mistake, and so
+    // does a voter that has lost its log. Only those controllers may be restarted, because that is
+    // how their settings are corrected.
     let lacks_voters = |problem: &Problem| problem.kind == ProblemKind::NotVoting;
     let is_repair =
         health.problems.iter().any(|problem| lacks_voters(problem) && problem.node == Some(node));

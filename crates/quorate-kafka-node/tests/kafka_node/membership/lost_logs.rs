@@ -4,7 +4,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_protocol::messages::ApiKey;
+use quorate_kafka_node::health::{HealthReport, HealthRequest};
+use quorate_protocol::messages::{ApiKey, DescribeQuorumRequest, Response};
 use quorate_storage::MetaProperties;
 use quorate_storage::vfs::MemVfs;
 use quorate_types::{ErrorCode, NodeId, Offset, Voter, VoterSet};
@@ -46,6 +47,15 @@ impl Site {
         let disk = MemVfs::new();
         format_disk(&disk, id, old.directory.unwrap(), self.initial_voters.clone());
         self.cluster.replace_disk(id, disk);
+    }
+
+    /// What `format --standalone` writes.
+    fn format_standalone(&mut self, id: NodeId) {
+        let voters = self.initial_voters.take().unwrap();
+        let own = voters.get(id).unwrap().clone();
+        self.initial_voters = Some(VoterSet::default().with_voter(id, own));
+        self.format_again(id);
+        self.initial_voters = Some(voters);
     }
 
     /// Starts these nodes and the broker, and waits until the controllers have registered.
@@ -252,4 +262,89 @@ fn voters_with_empty_logs_vote_after_a_crash_in_the_first_election() {
     ids.iter().for_each(|id| site.cluster.kill(*id));
     site.cluster.drop_requests(None);
     assert_eq!(site.start(&[winner, others(winner)[0]]), winner);
+}
+
+#[test]
+fn a_voter_that_is_formatted_as_standalone_again_stops_before_it_leads() {
+    // The only peer that knows the voter may be restarting.
+    for delay in [0, 3].map(Duration::from_secs) {
+        let mut site = Site::new(3, false);
+        let [formatted, intact, down] = [1, 2, 3].map(controller);
+        site.start(&[formatted, intact, down]);
+        site.create_topic();
+        site.cluster.run_for(Duration::from_secs(1));
+        [formatted, intact, down].into_iter().for_each(|id| site.cluster.kill(id));
+        site.format_standalone(formatted);
+        site.cluster.allow_faults();
+
+        site.cluster.start(formatted);
+        site.cluster.run_for(delay);
+        site.cluster.start(intact);
+        site.assert_no_leader();
+
+        // The refusal has changed nothing, so a restart meets it too.
+        for _ in 0..2 {
+            let failure = site.cluster.failure(formatted).unwrap().to_string();
+            let advice = format!("--cluster-id {CLUSTER} --no-initial-controllers");
+            assert!(failure.contains(&advice), "{failure}");
+            site.cluster.start(formatted);
+            site.assert_no_leader();
+        }
+
+        site.initial_voters = None;
+        site.format_again(formatted);
+        site.assert_all_have_the_topic();
+    }
+}
+
+#[test]
+fn the_first_voter_of_a_new_quorum_waits_only_for_silent_servers() {
+    for (are_others_running, wait) in [(true, 1), (false, 6)] {
+        let mut site = Site::new(3, false);
+        site.format_standalone(controller(1));
+        site.initial_voters = None;
+        for id in [2, 3].map(controller) {
+            site.format_again(id);
+            if are_others_running {
+                site.cluster.start(id);
+            }
+        }
+
+        site.cluster.start(controller(1));
+        let leads = |cluster: &TestCluster| cluster.active_controller() == Some(controller(1));
+        assert!(site.cluster.run_until(Duration::from_secs(wait), leads));
+    }
+}
+
+#[test]
+fn health_names_a_voter_that_abstains_until_it_has_caught_up() {
+    let mut site = Site::new(3, false);
+    let [intact, formatted, down] = [1, 2, 3].map(controller);
+    site.start(&[intact, formatted, down]);
+    site.create_topic();
+    site.cluster.kill(down);
+    site.cluster.kill(formatted);
+    site.format_again(formatted);
+    site.cluster.start(formatted);
+    site.cluster.kill(intact);
+    site.cluster.start(intact);
+    site.assert_no_leader();
+
+    let own_problems = |cluster: &mut TestCluster| {
+        let mut request = DescribeQuorumRequest::default();
+        HealthRequest::default().add_to_request(&mut request);
+        let Some(Response::DescribeQuorum(response)) = cluster.call(formatted, &request.into())
+        else {
+            panic!("no response");
+        };
+        format!("{:?}", HealthReport::from_response(&response).unwrap().own_problems)
+    };
+    let problems = own_problems(&mut site.cluster);
+    for words in ["notVoting", "Controller 2 has lost its log", "a broker", "a backup"] {
+        assert!(problems.contains(words), "{problems}");
+    }
+
+    site.assert_all_have_the_topic();
+    site.cluster.run_for(Duration::from_secs(1));
+    assert_eq!(own_problems(&mut site.cluster), "[]");
 }
