@@ -213,7 +213,7 @@ pub enum ManagerCallError {
     #[error("the request was already applied, but its response was lost; do not repeat it")]
     AlreadyApplied,
     /// The last attempt was refused, but an earlier attempt may have taken effect, or may still do
-    /// so. The controller could not cancel that attempt, for example because it is of version 0.2.
+    /// so. The controller could not cancel that attempt.
     #[error("the request may have taken effect, although its last attempt was refused: {0}")]
     OutcomeUnknown(ApiError),
     /// Controllers responded, but none could handle the request in time. The request may have taken

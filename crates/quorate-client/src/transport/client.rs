@@ -314,9 +314,9 @@ impl Client {
     /// before this call, and the epoch of the leader that has committed it. The servers must be
     /// controllers, which may be Kafka's.
     ///
-    /// A leader that is cut off is never confirmed. With Kafka's controllers or those of quorate
-    /// 0.1, the call therefore waits for the next commit, which takes up to half a second in an
-    /// idle cluster. The client needs the permission to fetch the log.
+    /// A leader that is cut off is never confirmed. With Kafka's controllers, the call therefore
+    /// waits for the next commit, which takes up to half a second in an idle cluster. The
+    /// client needs the permission to fetch the log.
     ///
     /// Controllers that were formatted or recovered separately are several quorums with one cluster
     /// id. To detect this split brain, the call then waits for the other servers, for at most

@@ -27,7 +27,7 @@ pub struct DiskReport {
     /// The next few of the partitions that the broker leads. Empty while the repair is off.
     pub led: Vec<TopicSizes>,
     /// Replaces `total_bytes` if the storage measures no replicas. Only paused copies are listed
-    /// then. An earlier controller ignores such a report, instead of waiting for its sizes.
+    /// then.
     #[field(tag = 0)]
     pub total_bytes_without_sizes: i64,
     /// Whether one call of the storage, or one job of a store, has been running for half a minute.

@@ -76,7 +76,7 @@ impl Status<'_> {
         })
     }
 
-    /// A leader of an earlier version sends no notes.
+    /// Only a leader of quorate knows the balancer's state.
     fn balancer_notes(&self) -> Vec<String> {
         match &self.leader_view {
             Some(view) if !view.balancer_notes.is_empty() => view.balancer_notes.clone(),
