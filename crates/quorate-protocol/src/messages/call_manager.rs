@@ -11,6 +11,7 @@ use crate::codec::{Message, UnknownTags};
 #[message(key = 10000, versions = 0, flexible = 0)]
 pub struct CallManagerRequest {
     /// How long the request may wait in the controller's queue, in milliseconds.
+    #[field(default = 60000)]
     pub timeout_ms: i32,
     /// The request, in the manager's encoding.
     pub payload: Bytes,

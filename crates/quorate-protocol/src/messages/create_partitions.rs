@@ -11,6 +11,7 @@ pub struct CreatePartitionsRequest {
     /// The topics.
     pub topics: Vec<CreatePartitionsTopic>,
     /// The timeout on the server, in milliseconds.
+    #[field(default = 60000)]
     pub timeout_ms: i32,
     /// Whether to validate without applying the changes.
     pub validate_only: bool,

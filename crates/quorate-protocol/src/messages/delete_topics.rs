@@ -15,6 +15,7 @@ pub struct DeleteTopicsRequest {
     #[field(until = 5, ignorable)]
     pub topic_names: Vec<String>,
     /// The timeout on the server, in milliseconds.
+    #[field(default = 60000)]
     pub timeout_ms: i32,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
