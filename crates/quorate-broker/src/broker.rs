@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::task::Waker;
 use std::time::Duration;
 
+use quorate_metadata::__private::quorate_version;
 use quorate_metadata::__private::watermarks;
 use quorate_metadata::{
     BrokerRegistration, Delta, Features, ImageSection, MetadataImage, MetadataPublisher,
@@ -159,6 +160,7 @@ impl Broker {
         lifecycle.directories = storage.directories.iter().map(|(id, _)| *id).collect();
         if storage.hosts_store {
             lifecycle.features.insert(watermarks::FEATURE.to_owned(), watermarks::LEVELS);
+            lifecycle.features.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
         }
         Broker::create(lifecycle, cache, storage)
     }
@@ -318,7 +320,7 @@ impl Broker {
         if delta.has_changed(ImageSection::Cluster) {
             self.has_pending_shutdown = delta.after().brokers().any(is_awaiting_shutdown);
         }
-        if delta.after().has_manager() {
+        if quorate_version::is_in_use(delta.after()) {
             self.lifecycle.handle(now, LifecycleInput::ManagerFound);
         }
         if self.registration_needs_refresh(&delta) {
@@ -444,8 +446,8 @@ impl Broker {
         // A delayed registration request that lacks the tables feature can overwrite a later
         // registration that listed the feature.
         let has_lost_tables = !own.features.contains_key(Features::TABLES)
-            && delta.before().has_manager()
-            && image.has_manager();
+            && quorate_version::is_in_use(delta.before())
+            && quorate_version::is_in_use(image);
         lacks_directories || has_lost_tables
     }
 

@@ -182,7 +182,7 @@ pub mod __private {
     pub use crate::features::{
         DOWNGRADE_TO_NEWER_MESSAGE, UNKNOWN_UPGRADE_TYPE_MESSAGE, UPGRADE_TO_OLDER_MESSAGE,
         bootstrap_feature_level, bootstrap_records, check_feature_support, default_feature_levels,
-        invalid_feature_update, nodes_in_service, take_kraft_version_update,
+        invalid_feature_update, next_first_level, nodes_in_service, take_kraft_version_update,
     };
     pub use crate::manager_state::{nodes_with_untrusted_listeners, worker_rank};
     pub use crate::plugins::timer::describe_request;

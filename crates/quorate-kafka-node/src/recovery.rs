@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 
 use quorate_engine::ReplicatedState;
 use quorate_metadata::__private::{ImageRecovery, ImageRecoveryError, raise_epoch};
+use quorate_metadata::__private::{quorate_version, watermarks};
 use quorate_metadata::{
     ConfigKind, Features, MetadataImage, MetadataStateMachine, Partition, PartitionId,
     SnapshotRecords, Topic,
@@ -141,11 +142,12 @@ fn covered_brokers(plan: &LogContinuation, image: &MetadataImage) -> BTreeSet<No
 /// level, and the data of shards may have its form already.
 ///
 /// # Errors
-/// If the source has a higher level, or has neither a manager nor shards.
+/// If the source has a higher level, or has no manager, no shards and no store.
 pub fn raise_program_level(image: &mut MetadataImage, level: i16) -> Result<(), CodecError> {
-    if !image.features().has_tables() {
+    let has_level = quorate_version::has_program_level(image);
+    if !has_level && !image.brokers().any(|node| watermarks::has_watermarks(image, node.id)) {
         return Err(CodecError::new(
-            "the source has no manager and no shards, so it has no program level",
+            "the source has no manager, no shards and no store, so it has no program level",
         ));
     }
     if level < image.program_level() {
@@ -155,10 +157,17 @@ pub fn raise_program_level(image: &mut MetadataImage, level: i16) -> Result<(), 
         )));
     }
 
-    let name = Features::PROGRAM.to_owned();
-    let record = FeatureLevelRecord { name, feature_level: level, ..Default::default() };
-    MetadataStateMachine::apply(image, &VersionedRecord::new(0, record), Offset::ZERO)
-        .map_err(CodecError::new)
+    let mut finalize = |name: &str, feature_level| {
+        let record = FeatureLevelRecord { name: name.into(), feature_level, ..Default::default() };
+        MetadataStateMachine::apply(image, &VersionedRecord::new(0, record), Offset::ZERO)
+            .map_err(CodecError::new)
+    };
+
+    // A store cannot have reached a later program level without this feature.
+    if !has_level && level > 1 {
+        finalize(Features::VERSION, 1)?;
+    }
+    finalize(Features::PROGRAM, level)
 }
 
 /// The changes of the chosen source and of a replaced recovery that cannot both be kept.
@@ -298,7 +307,7 @@ impl RecoveryMerge<'_> {
                 // The entries may have the form of these levels, and running workers may support no
                 // lower ones.
                 MetadataRecord::FeatureLevel(feature)
-                    if [Features::TABLES, Features::PROGRAM].contains(&feature.name.as_str())
+                    if Features::is_own(&feature.name)
                         && feature.feature_level
                             > self.recovery.image().features().level(&feature.name) =>
                 {

@@ -86,6 +86,7 @@ mod invalid_record;
 mod loader;
 mod metadata_version;
 mod program_levels;
+mod quorate_version;
 mod record_decoder;
 mod recovery;
 mod safe_defaults;
@@ -141,6 +142,11 @@ pub mod __private {
     pub use crate::durability::{Durability, parse_min_isr};
     pub use crate::recovery::{ImageRecovery, ImageRecoveryError, raise_epoch};
     pub use crate::safe_defaults::safe_defaults_record;
+
+    /// The feature that ends the compatibility with the previous release.
+    pub mod quorate_version {
+        pub use crate::quorate_version::*;
+    }
     pub use crate::shards::ejection::worker_ejection_record;
     pub use crate::shards::last_owner::last_owner_record;
     pub use crate::shards::table_records::{

@@ -21,6 +21,7 @@ use std::ops::RangeInclusive;
 
 use quorate_types::{NodeId, VersionRange};
 
+use crate::quorate_version::is_first_program_level_pending;
 use crate::{Features, MetadataImage};
 
 /// The levels of a user's program that one node supports. The default is level 1 alone.
@@ -44,7 +45,9 @@ impl ProgramLevels {
 
     /// Reads the supported program levels from the features in a node's registration.
     pub fn of(features: &BTreeMap<String, VersionRange>) -> ProgramLevels {
-        features.get(Features::PROGRAM).copied().map(ProgramLevels).unwrap_or_default()
+        // A broker lists level 1 as 0.
+        let listed = |range: &VersionRange| VersionRange { min: range.min.max(1), ..*range };
+        features.get(Features::PROGRAM).map(listed).map(ProgramLevels).unwrap_or_default()
     }
 
     /// The lowest and the highest level.
@@ -69,18 +72,11 @@ impl ProgramLevels {
         if level > self.0.max {
             return Err(ProgramLevelError::NodeTooOld { level, supported: self });
         }
-        if level < self.0.min && is_caught_up && !is_first_level_pending(image) {
+        if level < self.0.min && is_caught_up && !is_first_program_level_pending(image) {
             return Err(ProgramLevelError::NodeTooNew { level, supported: self });
         }
         Ok(())
     }
-}
-
-/// A new cluster gets its first level together with the feature for tables, when its controllers
-/// have registered.
-fn is_first_level_pending(image: &MetadataImage) -> bool {
-    let may_have_manager = image.has_manager() || image.controllers().next().is_none();
-    may_have_manager && !image.features().has_tables()
 }
 
 impl Default for ProgramLevels {

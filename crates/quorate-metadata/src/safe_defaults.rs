@@ -8,6 +8,7 @@
 //! |---|---|---|
 //! | 1 | 0.2 | three replicas, a minimum ISR of 2, and no open controller without a consent |
 //! | 2 | 0.3 | no open broker and no anonymous administrator without a consent |
+//! | 3 | 0.4 | [`Features::VERSION`](crate::Features::VERSION) is finalized without an operator |
 //!
 //! Version 0.2 takes any value for level 1, so it can run in a cluster of a later level.
 //!
@@ -36,6 +37,11 @@ impl MetadataImage {
         let marker = self.configs().get(&ConfigResource::new(ConfigKind::BROKER, RESOURCE), KEY);
         marker.map_or(0, |level| level.parse().unwrap_or(1))
     }
+
+    /// Whether a full node of quorate 0.4 or later has created this cluster.
+    pub(crate) fn begins_with_quorate_version(&self) -> bool {
+        self.safe_defaults_level() >= 3
+    }
 }
 
 /// The record that stores the marker of a new cluster.
@@ -44,7 +50,7 @@ pub fn safe_defaults_record() -> VersionedRecord {
         resource_type: ConfigKind::BROKER.0,
         resource_name: RESOURCE.to_owned(),
         name: KEY.to_owned(),
-        value: Some("2".to_owned()),
+        value: Some("3".to_owned()),
         ..Default::default()
     };
     VersionedRecord::new(0, record)

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_metadata::__private::quorate_version;
 use quorate_metadata::Features;
 use quorate_protocol::messages::api_properties::is_forwardable;
 use quorate_protocol::messages::api_versions::{
@@ -108,6 +109,9 @@ impl MetadataCache {
         let mut supported = apis.features.clone();
         if self.image().has_manager() {
             supported.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
+        }
+        if quorate_version::is_in_use(self.image()) {
+            supported.insert(Features::VERSION.to_owned(), Features::VERSION_LEVELS);
         }
         let response = api_versions_response(
             request,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_metadata::__private::quorate_version;
 use quorate_metadata::balancing::format_labels;
 use quorate_metadata::{Features, ProgramLevels, RegisteredListener};
 use quorate_protocol::extensions::{BrokerLabels, Extension, WorkerRegistration};
@@ -29,7 +30,8 @@ pub struct LifecycleConfig {
     /// The levels of each feature that this broker supports. The controller rejects the broker
     /// unless these ranges include all levels that the cluster has finalized.
     ///
-    /// The default includes [`Features::TABLES`], which a cluster with a manager requires.
+    /// The default includes [`Features::TABLES`], which a cluster with a manager requires. The
+    /// registration lists [`Features::VERSION`] together with that feature.
     pub features: BTreeMap<String, VersionRange>,
     /// The supported levels of the user's program. The registration lists these levels only
     /// together with the feature for tables.
@@ -122,7 +124,15 @@ impl LifecycleConfig {
         let mut features = self.features.clone();
         if lists_tables {
             features.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
-            self.program_levels.add_to(&mut features);
+            quorate_version::add_features(&mut features, self.program_levels);
+
+            // Level 1 has no record, so for Kafka's controllers it is level 0. They refuse a broker
+            // that does not list that level.
+            if let Some(levels) =
+                features.get_mut(Features::PROGRAM).filter(|levels| levels.min == 1)
+            {
+                levels.min = 0;
+            }
         }
         let mut features: Vec<_> = features.iter().collect();
         Features::sort_supported_like_kafka(&mut features, |(name, _)| name);

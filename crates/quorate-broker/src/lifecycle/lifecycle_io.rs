@@ -76,9 +76,9 @@ pub enum LifecycleInput {
     /// did not support them, or it lacks the feature for users' tables. Register again; the epoch
     /// stays the same.
     RegisterAgain,
-    /// The log shows that the cluster has a manager. From now on the registration lists the feature
-    /// for users' tables; a broker that has registered without the feature registers again. Further
-    /// inputs of this kind have no effect.
+    /// The log shows that the cluster has a manager, shards or a store. From now on the
+    /// registration lists quorate's own features; a broker that has registered without them
+    /// registers again. Further inputs of this kind have no effect.
     ManagerFound,
     /// The broker has caught up and recovers its replicas. That can take minutes, so the heartbeats
     /// until [`ReadyToUnfence`](LifecycleInput::ReadyToUnfence) use the normal interval.

@@ -21,9 +21,9 @@ const UNCHECKED_NODES: &str = "Routers, observers and workers that are not regis
 
 /// Show the versions that the nodes support, and finish an upgrade.
 ///
-/// The feature quorate.program.version is the version of your own program, and
-/// quorate.tables.version is the version of quorate's metadata format. All other features are
-/// Kafka's.
+/// The feature quorate.program.version is the version of your own program, and quorate.version is
+/// that of quorate. quorate.tables.version allows the tables of a manager, and shards. All other
+/// features are Kafka's.
 #[derive(Debug, Args)]
 pub struct FeaturesCommand {
     #[command(subcommand)]
@@ -165,7 +165,9 @@ fn describe_features(image: &MetadataImage) -> Vec<FeatureJson> {
     names.extend(
         image.controllers().flat_map(|controller| controller.features.keys().map(String::as_str)),
     );
-    names.extend(image.has_manager().then_some(Features::PROGRAM));
+    names.extend(
+        (image.has_manager() || names.contains(Features::VERSION)).then_some(Features::PROGRAM),
+    );
 
     // Its level is a part of the quorum, and not of the metadata.
     names.remove(Features::KRAFT);

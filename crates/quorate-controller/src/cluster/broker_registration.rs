@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::__private::quorate_version;
 use quorate_metadata::__private::watermarks;
 use quorate_metadata::balancing::{
     REGISTERED_LABELS_CONFIG, broker_resource, check_config, check_worker_sizes,
@@ -136,7 +137,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             "broker {id} is registered with epoch {broker_epoch}"
         );
 
-        // The node has gone back to an earlier release in between, and has removed its watermarks.
+        // The previous process stored no watermarks, so the generations are outdated.
         if proposal.image().broker(id).is_some()
             && !watermarks::has_watermarks(proposal.image(), id)
         {
@@ -227,9 +228,12 @@ fn reject_registration<C: ControllerContext>(
     // Our brokers list the feature for tables only after they have found a manager in the log, and
     // a worker can arrive before a new cluster has finalized that feature.
     let lists_tables = request.features.iter().any(|feature| feature.name == Features::TABLES);
-    if error.code == ErrorCode::UnsupportedVersion
-        && lists_tables != proposal.image().features().has_tables()
-    {
+    let is_early = if WorkerRegistration::find_in(&request.unknown_tags).is_some() {
+        !proposal.image().features().has_tables()
+    } else {
+        !lists_tables && quorate_version::has_program_level(proposal.image())
+    };
+    if error.code == ErrorCode::UnsupportedVersion && is_early {
         let process = IncarnationId(request.incarnation_id);
         return proposal.managers_mut().rejections.record_expected(now, id, process, error);
     }
@@ -350,6 +354,9 @@ fn check_supported_features(
 
     check_program_level(image, &request.features)?;
     missing.remove(Features::PROGRAM);
+
+    // Kafka's brokers can run at any level, and an earlier release of ours stops when it reads it.
+    missing.remove(Features::VERSION);
 
     for feature in request.features.iter().filter(|feature| feature.name != Features::PROGRAM) {
         let min = feature.min_supported_version;

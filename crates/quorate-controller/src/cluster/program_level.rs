@@ -1,5 +1,6 @@
 //! Admits only nodes that support the cluster's [program level](MetadataImage::program_level).
 
+use quorate_metadata::__private::quorate_version;
 use quorate_metadata::{Features, MetadataImage, ProgramLevels};
 use quorate_protocol::records::Feature;
 use quorate_types::{ErrorCode, VersionRange};
@@ -12,7 +13,7 @@ pub(super) fn check_program_level(
     features: &[Feature],
 ) -> Result<(), ApiError> {
     // The first level of a new cluster follows from the registrations.
-    if !image.features().has_tables() {
+    if !quorate_version::has_program_level(image) {
         return Ok(());
     }
 

@@ -11,8 +11,9 @@ pub use program_feature::nodes_in_service;
 use quorate_metadata::MetadataVersion;
 use quorate_protocol::records::{MetadataRecord, VersionedRecord};
 pub(crate) use supported_levels::check_finalized_levels;
+pub use tables_feature::next_first_level;
 pub(crate) use tables_feature::{
-    TablesDisabled, check_tables_enabled, enable_tables, push_first_levels,
+    TablesDisabled, check_tables_enabled, finalize_first_levels, push_first_level,
 };
 pub use update_features::{
     DOWNGRADE_TO_NEWER_MESSAGE, FeatureSupportError, UNKNOWN_UPGRADE_TYPE_MESSAGE,

@@ -25,13 +25,21 @@ pub fn nodes_in_service<'a>(
 }
 
 /// The first level of a new cluster: the highest that all its nodes support.
+///
+/// The topics of a store do not wait for that level. If there is one, its program may still need a
+/// rollback, so the first level is the lowest that all nodes support.
 pub(super) fn first_program_level(
     config: &ControllerConfig,
     image: &MetadataImage,
     voters: &[NodeId],
 ) -> i16 {
-    let maxima = nodes_in_service(image, voters).map(|node| node.range(Features::PROGRAM).max);
-    maxima.fold(config.program_levels().range().max, i16::min).max(1)
+    let own = config.program_levels().range();
+    let ranges = nodes_in_service(image, voters).map(|node| node.range(Features::PROGRAM));
+    if config.supports_tables() || image.topics().is_empty() {
+        ranges.map(|range| range.max).fold(own.max, i16::min).max(1)
+    } else {
+        ranges.map(|range| range.min).fold(own.min, i16::max)
+    }
 }
 
 /// Checks that all [nodes in service](nodes_in_service) support the level, and that each of the

@@ -31,7 +31,7 @@ pub fn check_finalized_levels(
     image: &MetadataImage,
     is_caught_up: bool,
 ) -> Result<(), UnsupportedLevel> {
-    let is_kafkas = |(name, _): &(&str, i16)| ![Features::TABLES, Features::PROGRAM].contains(name);
+    let is_kafkas = |(name, _): &(&str, i16)| !Features::is_own(name);
     for (name, level) in image.features().iter().filter(is_kafkas) {
         let max = config.supported_features.get(name).map_or(0, |range| range.max);
         if level > max {

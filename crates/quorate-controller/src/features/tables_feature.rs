@@ -16,10 +16,13 @@
 //!
 //! A controller that is not a voter does not count. If it lacks the feature and follows the log, it
 //! stops.
+//!
+//! A new cluster finalizes [`Features::VERSION`] by the same task.
 
 use std::time::Duration;
 
 use quorate_engine::EarlyReturn;
+use quorate_metadata::__private::quorate_version;
 use quorate_metadata::{Features, MetadataImage, MetadataVersion};
 use quorate_types::{ErrorCode, NodeId};
 
@@ -91,55 +94,72 @@ pub(crate) fn check_tables_enabled(
     let image = proposal.state();
     let mut voters = proposal.other_voters().unwrap_or_default();
     voters.retain(|id| image.controller(*id).is_some());
-    check_tables_support(controller, image, &voters)?;
+    check_support(controller, image, &voters, Features::TABLES)?;
     Err(TablesDisabled::NotFinalized)
 }
 
-/// The periodic task that finalizes the feature. Returns the delay of its next run, if any.
-pub(crate) fn enable_tables(
+/// The periodic task that finalizes the first levels of quorate's features. Returns the delay of its
+/// next run, if any.
+pub(crate) fn finalize_first_levels(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
 ) -> Result<Option<Duration>, EarlyReturn> {
-    if proposal.state().features().has_tables() {
-        return Ok(None);
+    let config = controller.config();
+    while let Some(feature) = next_first_level(config, proposal.state()) {
+        let Some(voters) = proposal.other_voters() else {
+            return Err(proposal.abandon(FeatureSupportError::UnknownVoters));
+        };
+        if check_support(controller, proposal.state(), &voters, feature).is_err() {
+            return Ok(Some(CHECK_INTERVAL));
+        }
+        push_first_level(config, proposal, feature)?;
     }
-    let Some(voters) = proposal.other_voters() else {
-        return Err(proposal.abandon(FeatureSupportError::UnknownVoters));
-    };
 
-    if check_tables_support(controller, proposal.state(), &voters).is_err() {
-        return Ok(Some(CHECK_INTERVAL));
-    }
-
-    push_first_levels(controller.config(), proposal)?;
-    Ok(None)
+    // A store may join later.
+    Ok(quorate_version::is_pending(proposal.state()).then_some(CHECK_INTERVAL))
 }
 
-/// Enables tables, at the highest program level that all voters and brokers support.
-pub(crate) fn push_first_levels(
+/// The feature that the controller finalizes as soon as all nodes support it.
+pub fn next_first_level(config: &ControllerConfig, image: &MetadataImage) -> Option<&'static str> {
+    // Tables come first, so that a controller which still lacks the manager does not decide the
+    // first program level.
+    if !image.features().has_tables() && (config.supports_tables() || image.has_manager()) {
+        return config.supports_tables().then_some(Features::TABLES);
+    }
+    let is_due = quorate_version::is_pending(image) && quorate_version::is_in_use(image);
+    is_due.then_some(Features::VERSION)
+}
+
+/// Finalizes level 1 of one of quorate's features, and with the first of them the program's level.
+pub(crate) fn push_first_level(
     config: &ControllerConfig,
     proposal: &mut Proposal<'_>,
+    feature: &str,
 ) -> Result<(), EarlyReturn> {
     let voters = proposal.other_voters().unwrap_or_default();
     let program_level = first_program_level(config, proposal.state(), &voters);
-    if program_level > 1 {
+    if program_level > 1 && !quorate_version::has_program_level(proposal.state()) {
         proposal.push(feature_level_record(Features::PROGRAM, program_level))?;
     }
-    proposal.push(feature_level_record(Features::TABLES, 1))
+    proposal.push(feature_level_record(feature, 1))
 }
 
-fn check_tables_support(
+fn check_support(
     controller: &QuorumController,
     image: &MetadataImage,
     voters: &[NodeId],
+    feature: &str,
 ) -> Result<(), TablesDisabled> {
     let version = image.features().metadata_version();
     if !version.has_controller_registration() {
         return Err(TablesDisabled::OldMetadataVersion(version));
     }
 
-    check_feature_support(controller, image, voters, Features::TABLES, 1)
+    check_feature_support(controller, image, voters, feature, 1)
         .map_err(TablesDisabled::UnsupportedNode)?;
+    if quorate_version::has_program_level(image) {
+        return Ok(());
+    }
     let level = first_program_level(controller.config(), image, voters);
     check_program_support(controller, image, voters, level)
         .map_err(TablesDisabled::NoCommonProgramLevel)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_engine::EarlyReturn;
-use quorate_metadata::__private::{Durability, parse_min_isr};
+use quorate_metadata::__private::{Durability, parse_min_isr, quorate_version};
 use quorate_metadata::{ConfigKind, ConfigResource, Features, MetadataImage, MetadataVersion};
 use quorate_protocol::messages::update_features::{
     FeatureUpdateKey, UpdatableFeatureResult, UpdateFeaturesRequest, UpdateFeaturesResponse,
@@ -173,9 +173,13 @@ fn check_feature_update(
     };
 
     if name == Features::PROGRAM {
-        let has_tables = proposed.get(Features::TABLES).is_some_and(|level| *level > 0);
-        if !has_tables {
-            return reject("Only a cluster with a manager or with shards has a program level.");
+        let is_on = |feature| proposed.get(feature).is_some_and(|level| *level > 0);
+        if !is_on(Features::TABLES) && !is_on(Features::VERSION) {
+            return reject(&format!(
+                "Only a cluster with a manager or with shards has a program level, or one with a store \
+                 after `quorate features finalize 1 --feature {}`.",
+                Features::VERSION
+            ));
         }
         if level < image.program_level() {
             return reject(
@@ -187,6 +191,11 @@ fn check_feature_update(
         }
         return check_program_support(controller, image, &voters, level)
             .or_else(|error| reject(&error.to_string()));
+    }
+
+    // The cluster could no longer go back to Kafka's controllers, and would gain nothing.
+    if name == Features::VERSION && !quorate_version::is_in_use(image) {
+        return reject("Only a cluster with a store, a manager or shards has this feature.");
     }
 
     // A node that does not support the level could not read the log from then on.
@@ -211,12 +220,14 @@ fn check_feature_update(
     if name == MetadataVersion::FEATURE {
         return check_metadata_version(image, level, direction);
     }
-    if !controller.config().feature_ranges().contains_key(name) {
+    if !local_ranges(controller).contains_key(name) {
         return reject(&format!("Feature {name} not found."));
     }
-    if name == Features::TABLES {
+    if Features::is_own(name) {
         if level < current {
-            return reject("The log may contain tables, so this feature cannot be lowered.");
+            return reject(
+                "Data may have been written in the new form, so the level cannot be lowered.",
+            );
         }
 
         // The version in the same request does not count, because no controller has registered yet.
@@ -364,6 +375,13 @@ pub enum FeatureSupportError {
     UnknownVoters,
 }
 
+/// The levels that this controller supports, also of a feature that it does not list yet.
+fn local_ranges(controller: &QuorumController) -> BTreeMap<String, VersionRange> {
+    let mut ranges = controller.config().feature_ranges();
+    ranges.insert(Features::VERSION.to_owned(), Features::VERSION_LEVELS);
+    ranges
+}
+
 /// Checks that this controller and the other nodes support the level. Each of the `voters` must
 /// have registered.
 ///
@@ -389,7 +407,7 @@ pub fn check_feature_support(
         }
     };
 
-    check_node(&controller.config().feature_ranges(), "Local controller", controller.node_id)?;
+    check_node(&local_ranges(controller), "Local controller", controller.node_id)?;
     for broker in image.brokers() {
         check_node(&broker.features, "Broker", broker.id)?;
     }
@@ -398,7 +416,7 @@ pub fn check_feature_support(
     if !image.features().metadata_version().has_controller_registration() {
         return Ok(());
     }
-    let is_counted = |id| name != Features::TABLES || voters.contains(&id);
+    let is_counted = |id| !Features::is_own(name) || voters.contains(&id);
     for other in image.controllers() {
         if other.id != controller.node_id && is_counted(other.id) {
             check_node(&other.features, "Controller", other.id)?;

@@ -111,7 +111,7 @@ impl Plugins {
 
     /// Declares the [levels](ProgramLevels) that this version of your program supports; only level
     /// 1 by default. The controller stops if the cluster is at another level. Program levels
-    /// require a manager or shards.
+    /// require a manager, shards or a store.
     ///
     /// # Panics
     /// If the range is empty or begins below 1.

@@ -68,7 +68,8 @@ pub(crate) fn push_bootstrap_records(
     }
 
     if config.bootstrap_records.is_none() && config.supports_tables() {
-        features::push_first_levels(config, proposal)?;
+        features::push_first_level(config, proposal, Features::TABLES)?;
+        features::push_first_level(config, proposal, Features::VERSION)?;
     }
     if level(Features::ELR).is_some_and(|level| level > 0) {
         features::unify_min_insync_replicas(controller, proposal)?;

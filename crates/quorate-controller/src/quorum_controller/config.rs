@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_metadata::__private::quorate_version;
 use quorate_metadata::authorizer::AuthorizerConfig;
 use quorate_metadata::balancing::REPAIR_TIMES;
 use quorate_metadata::{Features, ProgramLevels};
@@ -218,7 +219,7 @@ impl ControllerConfig {
         let mut ranges = self.supported_features.clone();
         if self.supports_tables() {
             ranges.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
-            self.program_levels().add_to(&mut ranges);
+            quorate_version::add_features(&mut ranges, self.program_levels());
         }
         ranges
     }

@@ -80,8 +80,8 @@ pub(super) fn first_runs(config: &ControllerConfig) -> Vec<(ControllerTask, Dura
     }
     if config.supports_tables() {
         tasks.push((ControllerTask::MaintainShards, Duration::ZERO));
-        tasks.push((ControllerTask::EnableTables, Duration::ZERO));
     }
+    tasks.push((ControllerTask::EnableTables, Duration::ZERO));
     tasks
 }
 
@@ -142,7 +142,7 @@ pub(super) fn run(
             controller.cluster().run_shard_maintenance(proposal).map(Some)
         }
 
-        ControllerTask::EnableTables => features::enable_tables(controller, proposal),
+        ControllerTask::EnableTables => features::finalize_first_levels(controller, proposal),
 
         ControllerTask::Balance => balancer::run_task(controller, proposal).map(Some),
 

@@ -2,6 +2,7 @@
 
 use quorate_broker::__private;
 use quorate_controller::ControllerConfig;
+use quorate_metadata::__private::quorate_version;
 use quorate_metadata::{Features, MetadataImage};
 use quorate_protocol::messages::api_properties::api_properties;
 use quorate_protocol::messages::{ApiKey, ApiVersionsRequest, ApiVersionsResponse};
@@ -42,6 +43,9 @@ pub fn api_versions_response(
     let kraft = features.has_metadata_version().then_some((Features::KRAFT, kraft_version.0));
     let finalized = features.iter().chain(kraft);
     let finalized_epoch = end.map_or(-1, |end| end.0 - 1);
-    let supported = config.feature_ranges();
+    let mut supported = config.feature_ranges();
+    if quorate_version::is_in_use(image) {
+        quorate_version::add_features(&mut supported, config.program_levels());
+    }
     __private::api_versions_response(request, version, apis, &supported, finalized, finalized_epoch)
 }

@@ -35,6 +35,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use quorate_controller::__private::for_full_node;
+use quorate_controller::__private::next_first_level;
 use quorate_controller::{ControllerConfig, ControllerTask, QuorumController};
 use quorate_engine::{CommandHandler, CommandId, EngineConfig, EngineError, ErrorCause};
 use quorate_metadata::authorizer::Principal;
@@ -313,7 +314,7 @@ impl ControllerNode {
                     self.events.push(NodeEvent::Active { epoch });
                     self.crash_detector
                         .continue_session_of_fenced_broker(now.mono, &mut self.replica);
-                    self.check_tables_feature();
+                    self.check_first_levels();
                 }
                 ReplicaEvent::Inactive => self.events.push(NodeEvent::Inactive),
 
@@ -440,25 +441,22 @@ impl ControllerNode {
             changes.events.into_iter().for_each(|event| self.events.push(event));
         }
 
-        if let Some(warning) =
-            self.registration.on_metadata_published(now.mono, &self.published.image)
-        {
+        if let Some(warning) = self.registration.on_metadata_published(now.mono, &delta) {
             self.events.push(NodeEvent::Warning(warning));
         }
         let published = PublishedMetadata { image: self.published.image.clone(), end };
         self.events.push(KafkaEvent::Published(Box::new(published)));
-        self.check_tables_feature();
+        self.check_first_levels();
     }
 
-    /// Checks at once whether tables can be enabled. Called when the published metadata changes,
+    /// Checks at once whether a first level can be finalized. Called when the published metadata changes,
     /// and when this controller becomes active.
-    fn check_tables_feature(&mut self) {
+    fn check_first_levels(&mut self) {
         if self.is_stopping {
             return;
         }
 
-        let image = &self.published.image;
-        if self.config().supports_tables() && !image.features().has_tables() && self.is_active() {
+        if self.is_active() && next_first_level(self.config(), &self.published.image).is_some() {
             self.replica.engine.make_task_due(ControllerTask::EnableTables);
         }
     }

@@ -14,7 +14,10 @@ use std::time::Duration;
 
 use quorate_controller::{ControllerCommand, QuorumController, RequestContext};
 use quorate_engine::{CommandId, Priority};
-use quorate_metadata::{ControllerRegistration, MetadataImage, RegisteredListener};
+use quorate_metadata::__private::{quorate_version, watermarks};
+use quorate_metadata::{
+    ControllerRegistration, Delta, Features, MetadataImage, ProgramLevels, RegisteredListener,
+};
 use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
 use quorate_node::io::Now;
 use quorate_node::quorum::QuorumConfig;
@@ -23,6 +26,7 @@ use quorate_protocol::messages::controller_registration::Listener;
 use quorate_protocol::messages::{
     ControllerRegistrationRequest, ControllerRegistrationResponse, Request,
 };
+use quorate_protocol::records::Feature;
 use quorate_raft::Role;
 use quorate_types::{Backoff, Endpoint, IncarnationId, KRaftVersion, MonoTime, NodeId, Uuid};
 
@@ -67,6 +71,7 @@ enum RegistrationState {
 #[derive(Debug)]
 pub(super) struct ControllerRegistrationManager {
     request: ControllerRegistrationRequest,
+    program_levels: ProgramLevels,
     /// The endpoints that Raft advertised when the listeners in `request` were last set.
     endpoints: Vec<Endpoint>,
     /// The connection to the active controller.
@@ -105,6 +110,7 @@ impl ControllerRegistrationManager {
                 listeners: identity.listeners,
                 ..controller.registration(node, identity.incarnation)
             },
+            program_levels: controller.config().program_levels(),
             endpoints: quorum.raft.endpoints.clone(),
             pool,
             state: RegistrationState::Idle,
@@ -118,17 +124,19 @@ impl ControllerRegistrationManager {
     }
 
     /// New metadata was published. Returns a warning if it shows another process with this id.
-    pub(super) fn on_metadata_published(
-        &mut self,
-        now: MonoTime,
-        image: &MetadataImage,
-    ) -> Option<String> {
+    pub(super) fn on_metadata_published(&mut self, now: MonoTime, delta: &Delta) -> Option<String> {
+        self.list_features_for_store(now, delta);
+
+        let image = delta.after();
         let current = image.controller(NodeId(self.request.controller_id));
         let was_registered = self.is_registered;
         self.is_registered =
             current.is_some_and(|current| current.incarnation.0 == self.request.incarnation_id);
-        let is_up_to_date =
-            self.is_registered && current.is_some_and(|current| self.has_same_addresses(current));
+        let is_up_to_date = self.is_registered
+            && current.is_some_and(|current| {
+                self.has_same_addresses(current)
+                    && current.features.contains_key(Features::VERSION) == self.lists_version()
+            });
         if is_up_to_date || !image.features().metadata_version().has_controller_registration() {
             self.state = RegistrationState::Idle;
             self.failures.reset();
@@ -148,6 +156,34 @@ impl ControllerRegistrationManager {
             None => self.has_yielded = false,
         }
         None
+    }
+
+    /// Adds quorate's version and the program's levels once the cluster has a store. Until then, a
+    /// controller without a manager or shards registers with Kafka's bytes.
+    fn list_features_for_store(&mut self, now: MonoTime, delta: &Delta) {
+        let image = delta.after();
+        let has_store = || {
+            quorate_version::is_finalized(image)
+                || delta.brokers().any(|change| watermarks::has_watermarks(image, change.key))
+        };
+        if self.lists_version() || !has_store() {
+            return;
+        }
+
+        let mut added = BTreeMap::new();
+        quorate_version::add_features(&mut added, self.program_levels);
+        self.request
+            .features
+            .extend(added.iter().map(|(name, levels)| Feature::new(name, *levels)));
+
+        // A registration without these features may have been refused, or be on its way.
+        if self.state != RegistrationState::Idle {
+            self.state = RegistrationState::Due { at: now };
+        }
+    }
+
+    fn lists_version(&self) -> bool {
+        self.request.features.iter().any(|feature| feature.name == Features::VERSION)
     }
 
     fn has_same_addresses(&self, registered: &ControllerRegistration) -> bool {

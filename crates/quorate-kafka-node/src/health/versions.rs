@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_controller::__private::nodes_in_service;
+use quorate_metadata::__private::quorate_version;
 use quorate_metadata::{Features, MetadataImage, NodeFeatures};
 use quorate_types::{NodeId, VersionRange};
 
@@ -15,13 +16,15 @@ const MAX_NAMED: usize = 5;
 ///
 /// Controllers that are not `voters` are left out, because they do not block an upgrade.
 pub fn version_notes(image: &MetadataImage, voters: &[NodeId]) -> Vec<String> {
-    if !image.features().has_tables() {
+    if !quorate_version::is_in_use(image) || quorate_version::is_first_program_level_pending(image)
+    {
         return Vec::new();
     }
 
-    let program = note(image, voters, "the program", Features::PROGRAM, image.program_level());
-    let own =
-        note(image, voters, "quorate", Features::TABLES, image.features().level(Features::TABLES));
+    let program = note(image, voters, "the program", Features::PROGRAM, image.program_level())
+        .filter(|_| quorate_version::has_program_level(image));
+    let level = image.features().level(Features::VERSION);
+    let own = note(image, voters, "quorate", Features::VERSION, level);
     program.into_iter().chain(own).collect()
 }
 
@@ -44,7 +47,8 @@ fn note(
             format!("levels {range} on {}", list(nodes.iter().map(ToString::to_string), ", "))
         };
         let groups = list(nodes_by_range.iter().map(describe), "; ");
-        return Some(format!("Mixed versions of {subject} run at level {level}: {groups}."));
+        let hint = if level == 0 { " Kafka's nodes support only level 0." } else { "" };
+        return Some(format!("Mixed versions of {subject} run at level {level}: {groups}.{hint}"));
     }
 
     let highest = nodes_by_range.keys().next()?.max;

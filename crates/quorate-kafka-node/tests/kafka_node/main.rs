@@ -26,6 +26,7 @@ mod newer_levels;
 mod node_permissions;
 mod peer_contacts;
 mod program_levels;
+mod quorate_version;
 mod recordings;
 mod recovered_shards;
 mod recovery;

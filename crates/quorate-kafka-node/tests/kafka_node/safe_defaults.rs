@@ -51,7 +51,7 @@ fn create_topic(
 }
 
 /// Runs a cluster that has begun without the marker, as those of Kafka and of 0.1.0 have.
-fn existing_cluster(broker_count: i32) -> (TestCluster, NodeId) {
+pub fn existing_cluster(broker_count: i32) -> (TestCluster, NodeId) {
     let mut config = ControllerConfig::default();
     config.bootstrap_records = Some(default_bootstrap_records());
     let mut cluster = TestCluster::formatted(3, broker_count);

@@ -36,6 +36,12 @@ impl Features {
     pub const TABLES: &'static str = "quorate.tables.version";
     /// The supported levels of [`TABLES`](Features::TABLES).
     pub const TABLES_LEVELS: VersionRange = VersionRange { min: 0, max: 1 };
+    /// The feature for the release of quorate, in a cluster with a store, a manager or shards.
+    /// Level 1 belongs to 0.4. Earlier releases cannot read a log with that level, and neither can
+    /// Kafka's controllers. The level cannot be lowered.
+    pub const VERSION: &'static str = "quorate.version";
+    /// The supported levels of [`VERSION`](Features::VERSION).
+    pub const VERSION_LEVELS: VersionRange = VersionRange { min: 0, max: 1 };
     /// The feature for the [version of a user's program](crate::ProgramLevels). The level cannot be
     /// lowered.
     pub const PROGRAM: &'static str = "quorate.program.version";
@@ -55,12 +61,18 @@ impl Features {
         ranges.map(|(name, min, max)| (name.to_owned(), VersionRange { min, max })).into()
     }
 
+    /// Whether a feature is one of quorate's own, which Kafka does not know.
+    pub fn is_own(name: &str) -> bool {
+        name.starts_with("quorate.")
+    }
+
     /// Whether the level belongs to a format of quorate that this version does not know.
     pub(crate) fn is_newer_format(name: &str, level: i16) -> bool {
         match name {
             Features::PROGRAM => false,
             Features::TABLES => level > Features::TABLES_LEVELS.max,
-            _ => level > 0 && name.starts_with("quorate."),
+            Features::VERSION => level > Features::VERSION_LEVELS.max,
+            _ => level > 0 && Features::is_own(name),
         }
     }
 

@@ -47,6 +47,7 @@ use std::{io, thread};
 #[doc(inline)]
 pub use quorate_kafka_node::recovery::RecoveryConflicts;
 use quorate_kafka_node::recovery::{find_conflicts, raise_program_level};
+use quorate_metadata::__private::quorate_version;
 use quorate_metadata::MetadataImage;
 use quorate_node::recovery::LogContinuation;
 use quorate_runtime::Clock;
@@ -211,12 +212,12 @@ impl RecoveryPlan {
         (conflicts != RecoveryConflicts::default()).then_some(conflicts)
     }
 
-    /// The level of your program in the recovered cluster, if it has a manager or shards.
+    /// The level of your program in the recovered cluster, if it has one.
     pub fn program_level(&self) -> Option<i16> {
         self.images()
             .map(MetadataImage::program_level)
             .max()
-            .filter(|_| self.image.features().has_tables())
+            .filter(|_| quorate_version::has_program_level(&self.image))
     }
 
     /// The delay of the repair of replicas, if the sources have one. The recovery switches the

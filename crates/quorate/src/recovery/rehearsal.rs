@@ -69,10 +69,10 @@ fn recover_in_memory(
         Endpoint { name: "CONTROLLER".into(), host: "rehearsal.invalid".into(), port: 1 };
     let mut spec = ControllerSpec::formatted(node, "rehearsal", path, endpoint.clone());
     spec.vfs = Arc::new(MemVfs::new());
+    let level = image.program_level().max(replaced.map_or(1, MetadataImage::program_level));
+    spec.config.plugins = Plugins::default().with_program_levels(1..=level);
     if image.has_manager() || replaced.is_some_and(MetadataImage::has_manager) {
-        let level = image.program_level().max(replaced.map_or(1, MetadataImage::program_level));
-        spec.config.plugins =
-            Plugins::default().with_manager(IdleManager).with_program_levels(1..=level);
+        spec.config.plugins = spec.config.plugins.with_manager(IdleManager);
     }
 
     let voter = Voter { directory, endpoints: vec![endpoint], kraft_versions: KRAFT_VERSIONS };

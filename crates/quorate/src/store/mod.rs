@@ -83,6 +83,7 @@ pub use self::start::{PEERS_LABEL, StoreConfig};
 pub use self::state_suite::{PartitionStateSuite, StateViolation};
 pub use self::states::{CheckpointJob, PartitionState, States};
 pub use self::write_ids::WriteIds;
+use crate::BrokerHandle;
 
 /// The memory of all requests that wait on a node. Each counts with its data and this overhead.
 const MAX_REQUEST_MEMORY: usize = 128 << 20;
@@ -99,6 +100,7 @@ pub struct Store {
     memory: Arc<Semaphore>,
     request_count: Arc<AtomicU64>,
     replicas: HostedReplicas,
+    broker: BrokerHandle,
 }
 
 impl Store {
@@ -164,6 +166,12 @@ impl Store {
     /// replica waits for the disk, so make it on a thread that may block.
     pub fn progress(&self) -> Vec<ReplicaProgress> {
         self.replicas.progress(Duration::MAX)
+    }
+
+    /// The [level of your program](crate::BrokerSpec::with_program_levels) that the cluster has
+    /// finalized, as far as this node knows. Write entries in a new format only from its level on.
+    pub fn program_level(&self) -> i16 {
+        self.broker.metadata().image.program_level()
     }
 
     async fn call_write(

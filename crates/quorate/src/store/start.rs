@@ -193,7 +193,8 @@ pub(super) fn start_boxed(
             broker.attach(server);
         }
         let memory = Arc::new(Semaphore::new(MAX_REQUEST_MEMORY));
-        Ok((Store { events, memory, request_count: Arc::default(), replicas }, broker))
+        let request_count = Arc::default();
+        Ok((Store { events, memory, request_count, replicas, broker: broker.handle() }, broker))
     })
 }
 

@@ -207,6 +207,12 @@ impl<S: PartitionState> States<S> {
     pub fn progress(&self) -> Vec<ReplicaProgress> {
         self.store.progress()
     }
+
+    /// As [`Store::program_level`]. Ask before you submit a command, and never in `apply`, because
+    /// the nodes learn a new level at different times.
+    pub fn program_level(&self) -> i16 {
+        self.store.program_level()
+    }
 }
 
 impl<S> Clone for States<S> {

@@ -6,20 +6,22 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quorate::client::Client;
+use quorate::controller::{Plugins, feature_upgrade};
 use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
-use quorate::metadata::{AclOperation, PartitionId, ResourceType};
+use quorate::metadata::{AclOperation, Features, PartitionId, ResourceType};
 use quorate::protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate::protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
 use quorate::protocol::messages::delete_acls::DeleteAclsFilter;
 use quorate::protocol::messages::delete_topics::DeleteTopicState;
 use quorate::protocol::messages::{
     CreatePartitionsRequest, CreateTopicsRequest, DeleteAclsRequest, DeleteTopicsRequest,
+    UpdateFeaturesRequest,
 };
 use quorate::routing::{Retry, RouteError, Routes};
 use quorate::store::{
     Freshness, MAX_ENTRY_BYTES, PEERS_LABEL, Store, StoreConfig, StoreError, WriteIds,
 };
-use quorate::types::{Address, NodeId, Offset};
+use quorate::types::{Address, ErrorCode, NodeId, Offset};
 use quorate::{BrokerSpec, ClientSecurity, DirectoryError, HttpServer, RunningBroker, StartError};
 use quorate_runtime::PeerStream;
 use quorate_store::Hello;
@@ -384,4 +386,62 @@ async fn a_consumer_does_not_continue_in_a_new_topic_of_the_same_name() {
 
     assert_eq!(find(new).await, Ok(new));
     assert_eq!(find(old).await, Err(RouteError::DeletedTopic { id: old.topic }));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_without_a_manager_has_program_levels() {
+    let controller = StandaloneController::start(|mut spec| {
+        spec.config.shards_enable = false;
+        spec.config.plugins = Plugins::default().with_program_levels(1..=2);
+        spec
+    })
+    .await;
+    let client = Client::connect(&controller.address).await.unwrap();
+    let site = Site { controller, client, data: TempDir::new().unwrap() };
+    let start =
+        async |max| Store::start(site.spec(11).with_program_levels(1..=max), loopback()).await;
+    let finalize = async || {
+        let feature_updates = vec![feature_upgrade(Features::PROGRAM, 2)];
+        let request = UpdateFeaturesRequest { feature_updates, ..Default::default() };
+        site.client.send_to_controller(&request).await.unwrap().error_message
+    };
+
+    // The first version of the program runs, and keeps the cluster at its level.
+    let (_, broker) = start(1).await.unwrap();
+    assert!(eventually(|| broker.metadata().image.features().level(Features::VERSION) == 1));
+    let refusal = finalize().await.unwrap();
+    assert!(refusal.contains("broker 11 supports level 1"), "{refusal}");
+    broker.shutdown().await.unwrap();
+
+    let (store, broker) = start(2).await.unwrap();
+    assert_eq!(store.program_level(), 1);
+    assert_eq!(finalize().await, None);
+    assert!(eventually(|| store.program_level() == 2));
+    assert!(!broker.metadata().image.has_manager());
+    broker.shutdown().await.unwrap();
+
+    let error = timeout(TIMEOUT, start(1)).await.unwrap().err().unwrap().to_string();
+    assert!(error.contains("start a version that supports level 2"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_with_default_timeouts_take_effect() {
+    let site = Site::start().await;
+    let _node = site.start_node(11, None).await;
+    site.create_topic(&[11]).await;
+
+    let topic = CreatePartitionsTopic {
+        name: "t".into(),
+        count: 2,
+        assignments: None,
+        ..Default::default()
+    };
+    let request = CreatePartitionsRequest { topics: vec![topic], ..Default::default() };
+    let response = site.client.send_to_controller(&request).await.unwrap();
+    assert_eq!(response.results[0].error_code, ErrorCode::None);
+
+    let topic = DeleteTopicState { name: Some("t".into()), ..Default::default() };
+    let request = DeleteTopicsRequest { topics: vec![topic], ..Default::default() };
+    let response = site.client.send_to_controller(&request).await.unwrap();
+    assert_eq!(response.responses[0].error_code, ErrorCode::None);
 }
