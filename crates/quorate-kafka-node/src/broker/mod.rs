@@ -110,7 +110,11 @@ impl BrokerNode {
         config.static_configs.insert(SINGLE_OWNER_CONFIG.to_owned(), "true".to_owned());
 
         let new_broker = |lifecycle, cache| Broker::for_worker(lifecycle, cache, worker, clock);
-        BrokerNode::create(config, new_broker, recovered, rng, now)
+        let mut node = BrokerNode::create(config, new_broker, recovered, rng, now)?;
+
+        // A worker keeps its log only in memory, so no recovery can use the blanked records.
+        node.observer.accept_redaction();
+        Ok(node)
     }
 
     fn create(

@@ -4,11 +4,11 @@
 //! |---|---|---|
 //! | router | Fetch and FetchSnapshot that accept a [redaction](super::redaction) | none |
 //! | observer | Fetch, FetchSnapshot | none |
-//! | worker or broker | Fetch, FetchSnapshot | none, or its own id unless a voter has that too |
+//! | worker or broker | Fetch and FetchSnapshot, for a worker only those that accept a redaction | none, or its own id unless a voter has that too |
 //! | | BrokerRegistration, BrokerHeartbeat, AlterPartition, AssignReplicasToDirs, AllocateProducerIds | its own id, in its own role |
 //!
-//! All may also send DescribeCluster, whose handler checks that. Everything in the log is known to
-//! them, including the epochs of other nodes, so only the ACL shows who a request is from.
+//! All may also send DescribeCluster, whose handler checks that. They know the epochs of all nodes
+//! from the log, so only the ACL shows who a request is from.
 //!
 //! These permissions do not stop a majority of the workers from causing elections. The leader hands
 //! over if most workers stop their heartbeats and keep polling a standby. A worker counts only if
@@ -25,6 +25,7 @@
 use quorate_controller::__private::{
     check_node_identity, check_node_request, cluster_authorization_error, sending_node,
 };
+use quorate_metadata::__private::quorate_version;
 use quorate_metadata::AclOperation;
 use quorate_metadata::authorizer::{
     BROKER_RESOURCE_PREFIX, ClientAuthorizer, OBSERVER_RESOURCE, WORKER_RESOURCE_PREFIX,
@@ -89,11 +90,20 @@ impl Permissions<'_> {
             return Ok(());
         }
 
+        // A worker of 0.3 cannot ask for a redaction.
+        let may_be_old_worker = || {
+            !quorate_version::is_finalized(self.view.image) && self.authorizer.allows_any_worker()
+        };
         let is_fetch = matches!(request, Request::Fetch(_) | Request::FetchSnapshot(_));
-        if is_fetch && !AcceptsRedaction::is_in(request) && !may_read_secrets(&self.authorizer) {
+        if is_fetch
+            && !AcceptsRedaction::is_in(request)
+            && !may_read_secrets(&self.authorizer)
+            && !may_be_old_worker()
+        {
             return Err(denial(format!(
-                "a fetch of the whole log, with its secrets, requires {}",
-                NodePermission::Observer.acl_text()
+                "a fetch of the whole log, with its secrets, requires READ on the topic \
+                 {OBSERVER_RESOURCE}, or WRITE on the topic {BROKER_RESOURCE_PREFIX}ID; a worker \
+                 needs quorate 0.4 or later to do without them"
             )));
         }
 
@@ -165,7 +175,9 @@ impl Permissions<'_> {
 
 /// Whether the client may fetch the log as it is stored.
 pub(super) fn may_read_secrets(authorizer: &ClientAuthorizer<'_>) -> bool {
-    authorizer.allows_cluster(AclOperation::CLUSTER_ACTION) || authorizer.allows_observer()
+    authorizer.allows_cluster(AclOperation::CLUSTER_ACTION)
+        || authorizer.allows_topic(AclOperation::READ, OBSERVER_RESOURCE)
+        || authorizer.allows_any_broker()
 }
 
 /// Whether the client may fetch the log, at least without its secrets.

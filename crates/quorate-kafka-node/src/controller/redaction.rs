@@ -1,11 +1,11 @@
-//! Blanks the secrets in the metadata that a router fetches.
+//! Blanks the secrets in the metadata that a router or a worker fetches.
 //!
 //! Every client of a store follows the metadata to find the leaders, but must learn neither SCRAM
 //! keys nor the passwords in configurations. A blanked record keeps its length, so offsets and the
 //! positions in a snapshot stay valid.
 //!
-//! A backup or a recovery from such a copy would silently lack the credentials. So the permission
-//! of a router allows only fetches that [accept a redaction][AcceptsRedaction], and no node that
+//! A backup or a recovery from such a copy would silently lack the credentials. So their
+//! permissions allow only fetches that [accept a redaction][AcceptsRedaction], and no node that
 //! stores the log sends those.
 //!
 //! [AcceptsRedaction]: quorate_protocol::extensions::AcceptsRedaction

@@ -4,10 +4,14 @@
 
 use std::time::Duration;
 
+use quorate_controller::ControllerConfig;
+use quorate_kafka_node::startup::default_bootstrap_records;
 use quorate_metadata::authorizer::AuthorizerConfig;
-use quorate_metadata::{AclOperation, AclPermission, PatternType, ResourceType};
+use quorate_metadata::{AclOperation, AclPermission, Features, PatternType, ResourceType};
 use quorate_protocol::codec::RawTaggedField;
-use quorate_protocol::extensions::{DiskReport, Extension, LogReports, WorkerRegistration};
+use quorate_protocol::extensions::{
+    AcceptsRedaction, DiskReport, Extension, LogReports, WorkerRegistration,
+};
 use quorate_protocol::messages::create_acls::AclCreation;
 use quorate_protocol::messages::*;
 use quorate_types::{ErrorCode, NodeId, SecurityProtocol, Uuid};
@@ -16,6 +20,7 @@ use crate::authorization::{
     acl, cluster_requests, create_acls, envelope, error_codes, set_authorizer,
 };
 use crate::fixtures::*;
+use crate::quorate_version::update;
 use crate::request_limits::alter_partitions;
 use crate::safe_defaults::notes;
 
@@ -102,15 +107,18 @@ fn fetch(replica: i32, epoch: i32) -> FetchRequest {
     };
     let mut request = FetchRequest { topics: vec![topic], ..Default::default() };
     request.replica_state.replica_id = replica;
+    AcceptsRedaction::default().add_to(&mut request.unknown_tags);
     request
 }
 
 /// The requests in which a node names itself, each with its version.
 fn requests_of(id: NodeId, epoch: i32) -> Vec<(i16, Request)> {
     let broker_id = id.0;
+    let mut snapshot = FetchSnapshotRequest { replica_id: broker_id, ..Default::default() };
+    AcceptsRedaction::default().add_to(&mut snapshot.unknown_tags);
     let requests: [Request; 7] = [
         fetch(broker_id, epoch).into(),
-        FetchSnapshotRequest { replica_id: broker_id, ..Default::default() }.into(),
+        snapshot.into(),
         BrokerRegistrationRequest { broker_id, ..Default::default() }.into(),
         BrokerHeartbeatRequest { broker_id, want_fence: true, ..Default::default() }.into(),
         AlterPartitionRequest { broker_id, ..Default::default() }.into(),
@@ -184,7 +192,6 @@ fn a_data_node_runs_with_its_permission_and_speaks_only_for_itself() {
     }
 }
 
-/// Operators grant both for as long as they may roll back to a version that knows only workers.
 #[test]
 fn a_data_node_runs_with_the_permissions_of_both_roles() {
     let own = broker(1);
@@ -224,6 +231,30 @@ fn cluster_with_shards(acls: Vec<AclCreation>) -> TestCluster {
     restart_controller(&mut cluster);
     assert!(cluster.image(id).unwrap().features().has_tables());
     cluster
+}
+
+#[test]
+fn a_worker_that_cannot_ask_for_a_redaction_is_served_until_the_level_is_finalized() {
+    let mut config = ControllerConfig::default();
+    config.shards_enable = true;
+    config.bootstrap_records = Some(default_bootstrap_records());
+    let mut cluster = TestCluster::formatted(1, 0);
+    cluster.set_controller_config(config);
+    restart_with_super_user(&mut cluster, ANONYMOUS);
+    let may_finalize = acl(ANONYMOUS, "*", AclOperation::ALTER.0, AclPermission::ALLOW.0);
+    create_acls(&mut cluster, controller(1), vec![worker_acl(NodeId(7)), may_finalize]);
+    restart_with_super_user(&mut cluster, "User:admin");
+
+    let whole = FetchRequest { unknown_tags: Default::default(), ..fetch(-1, epoch(&cluster)) };
+    let requests: [Request; 2] = [whole.into(), FetchSnapshotRequest::default().into()];
+    let are_denied = |cluster: &mut TestCluster| {
+        requests.each_ref().map(|request| is_denied(cluster, newest_version(request), request))
+    };
+    assert_eq!(are_denied(&mut cluster), [false, false]);
+
+    assert_eq!(update(&mut cluster, Features::VERSION, 1, 1), None);
+    assert_eq!(are_denied(&mut cluster), [true, true]);
+    assert!(can_read_log(&mut cluster));
 }
 
 fn register(cluster: &mut TestCluster, request: BrokerRegistrationRequest) -> Vec<ErrorCode> {

@@ -40,7 +40,7 @@ pub(crate) fn is_reserved_resource(resource_type: ResourceType, name: &str) -> b
 
 impl ClientAuthorizer<'_> {
     /// Whether the client has the permission of an observer, or of any worker or broker. All of
-    /// them may read the metadata log.
+    /// them may read the metadata log, a worker only without its secrets.
     pub fn allows_observer(&self) -> bool {
         self.allows_topic(AclOperation::READ, OBSERVER_RESOURCE)
             || self.allows_any_worker()

@@ -1,4 +1,4 @@
-//! A router follows the metadata without learning its secrets, and cannot store it.
+//! Routers and workers follow the metadata without learning its secrets, and cannot store it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,6 +22,7 @@ use quorate::protocol::messages::{
 };
 use quorate::routing::Routes;
 use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig, Secret};
+use quorate::shards::WorkerSpec;
 use quorate::storage::Retention;
 use quorate::types::ScramMechanism;
 use quorate::{ClientSecurity, ListenerSecurity, ObserverError, ObserverSpec};
@@ -41,12 +42,13 @@ async fn start_controller(chunk_bytes: Option<u32>) -> (StandaloneController, Cl
     let mut first_segment = PathBuf::new();
     let controller = StandaloneController::start(|mut spec| {
         first_segment = spec.metadata_log_dir.join(format!("__cluster_metadata-0/{:020}.log", 0));
-        let users = ["admin", "router", "observer", "stranger"]
+        let users = ["admin", "router", "observer", "worker", "stranger"]
             .map(|user| (user.to_owned(), Secret::new("pw")));
         let plain = MechanismConfig::new(users);
         let sasl = SaslConfig::new([(Mechanism::Plain, plain)]);
         spec.listeners[0].security = ListenerSecurity::default().with_sasl(sasl);
         spec.config.authorizer = Some(AuthorizerConfig::new([Principal::user("admin")]));
+        spec.config.shards_enable = true;
         if let Some(chunk_bytes) = chunk_bytes {
             spec.log.segment_bytes = 1024;
             spec.raft.max_fetch_bytes = chunk_bytes;
@@ -70,7 +72,14 @@ async fn start_controller(chunk_bytes: Option<u32>) -> (StandaloneController, Cl
         resource_name: format!("quorate:{user}"),
         ..Default::default()
     };
-    let creations = vec![allow("router"), allow("observer")];
+    let allow_worker = |user| AclCreation {
+        operation: AclOperation::WRITE.0,
+        resource_pattern_type: PatternType::PREFIXED.0,
+        resource_name: "quorate:worker:".into(),
+        ..allow(user)
+    };
+    let creations =
+        vec![allow("router"), allow("observer"), allow_worker("worker"), allow_worker("observer")];
     admin.send(&CreateAclsRequest { creations, ..Default::default() }).await.unwrap();
     (controller, admin, first_segment)
 }
@@ -143,6 +152,22 @@ async fn a_router_gets_blanks_from_the_log_and_from_a_snapshot() {
         };
         timeout(TIMEOUT, has_followed).await.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_gets_blanks_unless_it_may_observe() {
+    let (controller, admin, _) = start_controller(None).await;
+    store_secrets(&admin, "first").await;
+
+    for (user, password, has_key) in [("worker", "*****", false), ("observer", "first", true)] {
+        let spec = WorkerSpec::new(&controller.address).unwrap().with_client_security(login(user));
+        let worker = timeout(TIMEOUT, spec.start(())).await.unwrap().unwrap();
+        assert_eq!(secrets(&worker.metadata().image), (Some(password), Some("77777"), has_key));
+    }
+
+    // Its credentials do not yield the whole log either.
+    let whole = observer(&controller, "worker").start().await;
+    assert!(matches!(whole, Err(ObserverError::Denied { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]
