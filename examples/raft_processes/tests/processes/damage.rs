@@ -94,6 +94,21 @@ fn damage_in_the_header_does_not_undo_the_last_sync() -> Result<()> {
 }
 
 #[test]
+fn a_file_of_version_0_3_opens_with_its_checksums() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let file = directory.path().join("raft.redb");
+    fs::write(&file, include_bytes!("../formats/0.3/raft.redb"))?;
+
+    let mut storage = RedbStorage::open(&file)?;
+    assert_eq!(storage.read_election()?.as_deref(), Some(&b"election"[..]));
+    assert_eq!(storage.read_snapshot()?.as_deref(), Some(&b"snapshot"[..]));
+    for batch in batches() {
+        assert_eq!(storage.read_batch(batch.base)?, Some(batch));
+    }
+    Ok(())
+}
+
+#[test]
 fn a_file_of_version_0_2_opens_and_stays_readable_for_that_version() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let file = directory.path().join("raft.redb");
