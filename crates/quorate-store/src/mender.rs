@@ -6,7 +6,7 @@
 //!
 //! | Case | A log that is only a prefix | Any other log |
 //! |---|---|---|
-//! | the leader has another entry, has none, or is of a release without mending | is cut | fails, and is rebuilt |
+//! | the leader has another entry, or has none | is cut | fails, and is rebuilt |
 //! | the replica leads | is cut, because an election has accepted that | fails if the entry is not committed |
 
 use std::io;
@@ -101,8 +101,8 @@ impl Mender {
     }
 
     fn mend(&mut self, replica: &mut Replica, leader: Option<NodeId>, round: &mut Round) {
-        let mut suppliers = StoreLink(replica.directory()).replica(round.partition).suppliers;
-        let mut is_in_vain = leader.is_some_and(|leader| !suppliers.contains(&leader));
+        let mut suppliers = StoreLink(replica.directory()).replica(round.partition).others;
+        let mut is_in_vain = false;
         for (from, offset, supply) in std::mem::take(&mut self.responses) {
             if !replica.log().holes().contains(&offset) {
                 continue;

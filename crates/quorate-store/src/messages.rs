@@ -6,8 +6,7 @@
 //!
 //! No message names its sender. The connection does, so nobody can fetch in another node's name.
 //!
-//! A node with a damaged log connects in the same way to any other replica that stores watermarks.
-//! Earlier releases do not know the two messages of mending.
+//! A node with a damaged log connects in the same way to any other replica.
 //!
 //! Nodes with states greet differently, so they never follow a plain store, and none follows them.
 

@@ -195,7 +195,6 @@ impl StoreReplica {
         LogDescription {
             eligible_in: self.replica.log().eligible_in(),
             trust: Some(self.replica.log().trust()),
-            // This is all that a controller of an earlier release learns of a suspect.
             is_durable: !self.replica.log().trust().is_suspect(),
             max_unsynced_entries: if is_empty { 0 } else { MAX_BATCH_WRITES as i32 },
             ..self.replica.describe_log()

@@ -252,7 +252,7 @@ impl Retention {
             log.begin_age_of_kept_files(round.wall);
         }
 
-        // Earlier controllers confirm no time, and the age then begins anew with each process.
+        // Kafka's controllers confirm no time, and the age then begins anew with each process.
         let stored_age =
             round.confirmed.zip(log.kept_since()).map(|(now, since)| now.0.saturating_sub(since.0));
         let is_old = round.now.since(cut.noticed_at) >= MAX_KEPT_AGE

@@ -250,7 +250,7 @@ fn check_only_replica(
     let Some(cause) = log.cause_of_rest() else {
         return Ok(log);
     };
-    if StoreLink(directory).replica(files.partition).has_others {
+    if !StoreLink(directory).replica(files.partition).others.is_empty() {
         tracing::warn!("{cause}; the rest of the log must come from the other replicas");
         return Ok(log);
     }
@@ -341,7 +341,7 @@ impl ReplicaStorage for StoreStorage {
 
             // The broker removes a failed replica that it wants to rebuild.
             if reason == RemovalReason::Unknown
-                && StoreLink(directory).replica(partition).has_others
+                && !StoreLink(directory).replica(partition).others.is_empty()
             {
                 let kept = replica.log_mut().keep_everything()?;
                 self.put_files(directory, kept);

@@ -46,7 +46,6 @@ pub(crate) struct LogReporter {
     in_flight: Option<(RequestNumber, Vec<PartitionId>)>,
     /// The epoch of the controller that has the reports; `None` if it does not accept any.
     controller_epoch: Option<i32>,
-    is_mending_awaited: bool,
 }
 
 impl LogReporter {
@@ -115,11 +114,7 @@ impl LogReporter {
             && items < MAX_ITEMS
             && let Some(partition) = self.unsent.pop_first()
         {
-            // A controller of an earlier release would take the readable prefix for the whole log.
             let report = &self.reports[&partition];
-            if report.trust == LogTrust::Mending as i8 && !self.is_mending_awaited {
-                continue;
-            }
             items += 1 + usize::from(report.trust > 0) + report.epochs.as_ref().map_or(0, Vec::len);
             message.reports.push(report.clone());
             sent.push(partition);
@@ -142,7 +137,6 @@ impl LogReporter {
         }
 
         let field = LogReportsResponse::find_in(&response.unknown_tags);
-        self.is_mending_awaited = field.as_ref().is_some_and(|field| field.awaits_mending);
         let epoch = field.map(|field| field.controller_epoch);
         if std::mem::replace(&mut self.controller_epoch, epoch) != epoch {
             self.unsent = self.reports.keys().copied().collect();

@@ -58,8 +58,8 @@ impl Rebuilds {
             return RebuildStep::Quarantine;
         }
 
-        // The controller replaces `INCOMPLETE` at once, and one of 0.1.0 begins no epoch. So a
-        // second report in the same epoch could repeat for ever.
+        // A controller of Kafka begins no epoch for `INCOMPLETE`, and the replica is then reported
+        // as lost again. So a second report in the same epoch could repeat for ever.
         let is_lost = partition.directory(broker) == Some(DirectoryId::LOST);
         if is_lost && rebuild.reported_in.replace(epoch) != Some(epoch) {
             return RebuildStep::ReportIncomplete;

@@ -411,8 +411,8 @@ impl ReplicaTable {
         }
     }
 
-    /// Takes a replica out of the ISR and the ELR, from which a controller of an earlier release
-    /// would elect it without a look at its report.
+    /// Takes a replica out of the ISR and the ELR, from which a controller of Kafka would elect it
+    /// without a look at its log.
     fn report_suspect(&mut self, id: PartitionId) {
         let Some(partition) = self.metadata.image.topics().partition(id) else {
             return;

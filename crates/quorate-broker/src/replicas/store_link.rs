@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_metadata::__private::watermarks::{has_watermarks, stored_generations};
+use quorate_metadata::__private::watermarks::stored_generations;
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_protocol::extensions::{
     DamagedEntry, DirectoryGeneration, StateProblem, StateReport, StoreReport,
@@ -36,10 +36,8 @@ pub(super) struct SharedWithStore {
 /// What the latest metadata says about a replica of this node.
 #[derive(Debug, Default)]
 pub struct ReplicaMetadata {
-    /// Whether the partition has further replicas.
-    pub has_others: bool,
-    /// Those among them whose release can supply entries for a damaged log.
-    pub suppliers: Vec<NodeId>,
+    /// The nodes with the partition's other replicas, including those that a move adds or removes.
+    pub others: Vec<NodeId>,
     /// Whether the replica is in the ISR or the ELR.
     pub is_eligible: bool,
     /// The leader epoch, if the replica is in the ELR and there is no leader.
@@ -76,8 +74,7 @@ impl StoreLink<'_> {
             ReplicaStorageConfig { hosts_store: true, ..ReplicaStorageConfig::new(vec![]) };
         let min_isr = config.min_isr(image, broker, id.topic).min(partition.replicas.len());
         ReplicaMetadata {
-            has_others: partition.replicas.len() > 1,
-            suppliers: others.filter(|node| has_watermarks(image, *node)).collect(),
+            others: others.collect(),
             is_eligible: partition.is_in_isr(broker) || partition.is_in_elr(broker),
             eligible_in: (partition.leader.is_none() && partition.is_in_elr(broker))
                 .then_some(partition.leader_epoch),

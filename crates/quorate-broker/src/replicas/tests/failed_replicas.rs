@@ -154,7 +154,7 @@ fn a_store_rebuilds_a_failed_replica_when_it_has_left_the_elr_and_its_epoch_has_
     change_partition(&mut test, None, &[2], &[1], DirectoryId::LOST);
     assert_eq!(reported_directories(&mut test), [(0, DirectoryId::INCOMPLETE)]);
 
-    // A controller of 0.1.0 begins no epoch, so a fetch of the old log may still count.
+    // A controller of Kafka begins no epoch, so a fetch of the old log may still count.
     change_partition(&mut test, None, &[2], &[], broker_directory(1));
     assert_eq!(reported_directories(&mut test), [(0, DirectoryId::LOST)]);
     change_partition(&mut test, None, &[2], &[], DirectoryId::LOST);
