@@ -245,21 +245,13 @@ async fn a_rolling_upgrade_and_a_rollback_under_load_lose_nothing() {
     for program in [&current, &previous, &current] {
         outage.processes.program.clone_from(program);
         for id in [11, 1, 2, 3, 12, 13] {
-            if id == 12 && *program == current {
+            // Each version also continues what the other one has left in a crash.
+            if id == 12 {
                 drop(outage.processes.running.remove(&id));
             } else {
                 outage.processes.stop(id);
             }
 
-            if id > 10 && *program == previous {
-                outage.processes.start(id);
-                let mut refused = outage.processes.running.remove(&id).unwrap();
-                assert_eq!(refused.0.wait().unwrap().code(), Some(1));
-                // No log is trimmed here, so there is no copy of a header.
-                for name in ["watermarks-1", "watermarks-2"] {
-                    fs::remove_file(outage.processes.path(id).join(name)).unwrap();
-                }
-            }
             wait_until("the node is fenced", || !outage.clients.is_active(id)).await;
             outage.processes.start(id);
             outage.clients.wait_for_full_isrs().await;
