@@ -132,8 +132,8 @@ impl Store {
     ///
     /// # Errors
     /// As [`BrokerSpec::start`]. Also if `spec` has a storage, if the address for the other nodes
-    /// cannot be used, if a log directory has states or files that no store has written, or if a
-    /// new node has [defaults](BrokerSpec::topic_defaults) that a store does not obey. Nothing is
+    /// cannot be used, if a log directory has states or files that no store has written, or if
+    /// `spec` has [defaults](BrokerSpec::topic_defaults) that a store does not obey. Nothing is
     /// registered or changed then.
     pub async fn start(
         spec: BrokerSpec,
@@ -156,14 +156,13 @@ pub(super) fn start_boxed(
         if config.capacity == Some(0) {
             return Err(StartError::invalid_config("StoreConfig::with_capacity must not be 0"));
         }
+        check_topic_defaults(&spec.topic_defaults)?;
         let tls = peer_tls(&spec)?;
 
         let directories = spec.log_dirs.clone();
         let metadata = spec.metadata_log_dir.clone();
-        let defaults = spec.topic_defaults.clone();
         let (has_tls, has_states, bound) = (tls.is_some(), states.is_some(), config.clone());
         let (socket, advertised) = run_blocking(move || {
-            check_topic_defaults(&defaults, &metadata)?;
             directories.iter().try_for_each(|path| check_directory(path, &metadata, has_states))?;
             bound.bind(has_tls)
         })
@@ -208,11 +207,7 @@ fn peer_tls(spec: &BrokerSpec) -> Result<Option<ClientTls>, StartError> {
     Ok(tls.cloned())
 }
 
-/// A node that has run before must still start, because an earlier release accepted all defaults.
-fn check_topic_defaults(
-    defaults: &BTreeMap<String, String>,
-    metadata_log_dir: &Path,
-) -> Result<(), StartError> {
+fn check_topic_defaults(defaults: &BTreeMap<String, String>) -> Result<(), StartError> {
     let node = broker_resource(NodeId(0));
     let ignored = defaults.iter().filter(|(name, value)| {
         // A topic's own key has no effect here, whatever its value.
@@ -225,11 +220,7 @@ fn check_topic_defaults(
     }
 
     let reason = store_settings::describe_refusal(&format!("the node's default {names}"));
-    if !metadata_log_dir.join(file_names::METADATA_PARTITION_DIR).exists() {
-        return Err(StartError::invalid_config(reason));
-    }
-    tracing::warn!("{reason}");
-    Ok(())
+    Err(StartError::invalid_config(reason))
 }
 
 /// With the files of another storage, the node would pass for one whose replicas are empty.

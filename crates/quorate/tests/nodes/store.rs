@@ -175,6 +175,19 @@ async fn a_directory_with_foreign_files_is_refused_before_anything_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_default_that_a_store_ignores_is_refused_also_by_a_node_that_has_run_before() {
+    let site = Site::start().await;
+    site.start_node(11, None).await.1.shutdown().await.unwrap();
+
+    for id in [11, 12] {
+        let mut spec = site.spec(id);
+        spec.topic_defaults.insert("log.retention.bytes".into(), "1000".into());
+        let error = Store::start(spec, loopback()).await.err().unwrap().to_string();
+        assert!(error.contains("the node's default log.retention.bytes"), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_listener_beyond_loopback_needs_a_certificate_or_open_access() {
     let site = Site::start().await;
     assert!(StoreConfig::new("0.0.0.0:7000").is_err());
