@@ -55,6 +55,8 @@
 //!     the entry.
 //! 11. **Only jobs touch files.** So a disk that hangs stops neither the timeouts nor the other
 //!     topics, and the broker, which watches the jobs, can hand the partitions over.
+//! 12. **Only the replicas of a partition exchange its entries and checkpoints.** A refusal ends no
+//!     attempt, because the metadata of the refusing node may lag behind a move.
 //!
 //! # Example
 //!

@@ -45,7 +45,7 @@ pub(crate) enum Input {
 }
 
 impl Input {
-    /// Responds for a node that has no working replica of the partition.
+    /// Responds as a node that has no working replica of the partition.
     pub(crate) fn refuse(self, round: &mut Round) {
         match self {
             Input::Request(caller, _) => round.fail(&caller, StoreError::NotLeader),
@@ -385,6 +385,17 @@ impl StoreReplica {
     fn handle(&mut self, input: Input, round: &mut Round) {
         let partition = round.partition;
         let check = |leader_epoch, number| LeadershipCheck { partition, leader_epoch, number };
+        let is_replica =
+            |node| StoreLink(self.replica.directory()).replica(partition).others.contains(&node);
+
+        // Rule 12 of the store. The leader checks the fetches itself, and the other messages count
+        // only from the leader or the ISR.
+        if let Input::Message(from, Body::Supply(_) | Body::Supplied(..) | Body::GetPiece(_)) =
+            &input
+            && !is_replica(*from)
+        {
+            return input.refuse(round);
+        }
 
         match (input, &mut self.role) {
             (Input::Synced(result), _) => {

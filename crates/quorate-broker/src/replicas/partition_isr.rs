@@ -356,11 +356,7 @@ impl PartitionIsr {
         offset: Offset,
     ) -> Result<(), ErrorCode> {
         self.check_leader_epoch(Some(leader_epoch))?;
-
-        // An unknown replica may have newer metadata than this broker, so it has to try again.
-        let Some(index) = self.followers.iter().position(|known| known.id == follower) else {
-            return Err(ErrorCode::UnknownLeaderEpoch);
-        };
+        let index = self.find_follower(follower)?;
 
         // A late fetch of an earlier process says nothing about the log of the current process.
         let broker_epoch = (broker_epoch.0 >= 0).then_some(broker_epoch);
@@ -641,6 +637,11 @@ impl PartitionIsr {
     /// Each follower, with the end of its log at its last fetch in this epoch.
     pub(super) fn follower_ends(&self) -> impl Iterator<Item = (NodeId, Option<Offset>)> {
         self.followers.iter().map(|follower| (follower.id, follower.log_end()))
+    }
+
+    /// An unknown replica may have newer metadata than this broker, so its error is retriable.
+    pub(super) fn find_follower(&self, id: NodeId) -> Result<usize, ErrorCode> {
+        self.followers.iter().position(|known| known.id == id).ok_or(ErrorCode::UnknownLeaderEpoch)
     }
 
     pub(super) fn set_readiness(&mut self, id: NodeId, readiness: StateReadiness) {

@@ -746,7 +746,12 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         if request.partition != self.partition {
             return Err(ErrorCode::InconsistentTopicId);
         }
-        self.leader_isr(Some(request.leader_epoch))
+
+        // A node without a replica must not learn the epochs of the log either. A move can also
+        // remove a replica while its fetch waits.
+        let isr = self.leader_isr(Some(request.leader_epoch))?;
+        isr.update(|isr| isr.find_follower(request.follower))?;
+        Ok(isr)
     }
 
     /// The response for a follower that cannot continue its log with this log's entries.

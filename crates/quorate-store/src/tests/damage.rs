@@ -399,3 +399,21 @@ fn the_scrub_reaches_the_end_on_a_node_that_restarts_often() {
     cluster.advance(20_000);
     assert_eq!(cluster.node(B).storage.replicas().scrub_progress().0, 1);
 }
+
+#[test]
+fn a_replica_is_mended_once_the_metadata_of_its_peers_knows_it() {
+    let mut cluster = written(u64::MAX);
+    cluster.damage(B, 20, Fault::Flip);
+    let mut restart_all = |replicas_at_peers: &[i32]| {
+        for node in [A, C] {
+            cluster.node(node).replicas = replicas_at_peers.to_vec();
+        }
+        [A, B, C].into_iter().for_each(|node| cluster.restart(node));
+        cluster.advance(5000);
+        cluster.trust(B)
+    };
+
+    assert_eq!(restart_all(&[A, C]), LogTrust::Mending);
+    assert_eq!(restart_all(&[A, B, C]), LogTrust::Crashed);
+    assert_eq!(cluster.read_all(B).len(), 40);
+}

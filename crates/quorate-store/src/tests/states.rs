@@ -7,11 +7,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::Mutex;
-use quorate_broker::replicas::RemovalReason;
+use quorate_broker::replicas::{RemovalReason, ReplicaFetchRequest};
 use quorate_storage::vfs::replace_file;
-use quorate_types::Rng;
+use quorate_types::{BrokerEpoch, Rng};
 
 use super::*;
+use crate::messages::{Body, Fetch, PieceRequest};
 
 const ALL: [i32; 3] = [A, B, C];
 const HOUR_MS: u64 = 3_600_000;
@@ -571,4 +572,69 @@ fn a_consumer_skips_nothing_and_leaves_a_replica_that_is_not_in_sync() {
     let outdated = cluster.next(A, Some(lost));
     cluster.advance(9000);
     assert_eq!(cluster.error(outdated), Some(StoreError::NotLeader));
+}
+
+/// What the leader and a follower send to a node without a replica that has sent this message.
+fn responses_to_stranger(body: impl Fn(ReplicaFetchRequest) -> Body) -> Vec<Body> {
+    let stranger = NodeId(4);
+    let (mut cluster, _) = Cluster::with_states(&ALL, &[]);
+    cluster.submit_many(A, 20);
+    cluster.blocked.extend([(A, stranger.0), (B, stranger.0)]);
+
+    // This fetch continues the log as soon as the leader has appended the next command.
+    let fetch = ReplicaFetchRequest {
+        partition: partition(),
+        follower: stranger,
+        follower_epoch: BrokerEpoch(1),
+        leader_epoch: LeaderEpoch(cluster.epoch),
+        offset: Offset(21),
+        last_epoch: Some(LeaderEpoch(cluster.epoch)),
+    };
+    for node in [A, B] {
+        let message = PeerMessage { partition: partition(), body: body(fetch) };
+        cluster.node(node).core.on_message(Peer::Follower(stranger), message).unwrap();
+    }
+    for writer in [1, 2] {
+        cluster.send(A, StoreRequest::Write(id(writer, 1), "secret".into()));
+    }
+    cluster.advance(1000);
+    cluster.messages.into_iter().map(|(_, _, message)| message.body).collect()
+}
+
+#[test]
+fn a_node_without_a_replica_gets_no_entry_for_mending() {
+    let responses = responses_to_stranger(|_| Body::Supply(Offset(19)));
+    assert_eq!(responses, vec![Body::Supplied(Offset(19), None); 2]);
+}
+
+#[test]
+fn a_node_without_a_replica_gets_no_checkpoint() {
+    let request = PieceRequest { min_offset: Offset(0), position: 0 };
+    assert_eq!(responses_to_stranger(|_| Body::GetPiece(request)), []);
+}
+
+#[test]
+fn a_node_without_a_replica_learns_nothing_from_a_fetch() {
+    // The offsets are trimmed, in the log, at its end, in its next batch, and far beyond it.
+    for offset in [0, 19, 20, 21, 1000].map(Offset) {
+        let responses = responses_to_stranger(|request| {
+            let last_epoch = request.last_epoch.filter(|_| offset > Offset(0));
+            let request = ReplicaFetchRequest { offset, last_epoch, ..request };
+            Body::Fetch(Fetch {
+                request,
+                high_watermark: offset,
+                needs_response: true,
+                state: None,
+            })
+        });
+
+        assert_eq!(responses.len(), 2);
+        for response in responses {
+            assert_matches!(
+                response,
+                Body::Fetched(response, history) if response.result.is_err() && history.is_empty(),
+                "at {offset}"
+            );
+        }
+    }
 }
