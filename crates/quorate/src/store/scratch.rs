@@ -38,7 +38,13 @@ impl<S: PartitionState> WithScratch<S> {
     pub(super) fn restore(directory: &Path, checkpoint: Option<&mut dyn Read>) -> io::Result<Self> {
         let number = SCRATCH_COUNT.fetch_add(1, Ordering::Relaxed);
         let scratch = Arc::new(Scratch(directory.join(SCRATCH).join(number.to_string())));
-        fs::create_dir_all(&scratch.0)?;
+
+        // The state creates its files with the modes of the umask, so the directory must hide them.
+        let mut builder = fs::DirBuilder::new();
+        #[cfg(unix)]
+        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+        builder.recursive(true).create(&scratch.0)?;
+
         Ok(WithScratch { state: S::restore(&scratch.0, checkpoint)?, scratch })
     }
 }

@@ -28,6 +28,7 @@ use crate::{BrokerSpec, RunningBroker};
 pub trait PartitionState: Sized + Send + 'static {
     /// Builds the state from what a [`CheckpointJob`] has written, or else the empty state.
     /// `scratch` is an empty directory for the state's own files, which is deleted with the state.
+    /// On Unix, only the node's account can enter it.
     ///
     /// The store also calls this method to verify each new checkpoint, so two states of one
     /// partition can exist at once.

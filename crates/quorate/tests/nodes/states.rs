@@ -161,3 +161,39 @@ async fn a_state_returns_from_its_checkpoint_and_never_mixes_with_a_plain_store(
     let (_, scratch) = read.await.unwrap();
     assert_eq!(fs::read_dir(scratch.parent().unwrap()).unwrap().count(), 1);
 }
+
+/// The files below a directory that other accounts can reach and read.
+#[cfg(unix)]
+fn public_files(path: &Path) -> Vec<PathBuf> {
+    use std::os::unix::fs::PermissionsExt;
+
+    match fs::metadata(path) {
+        Ok(metadata) if metadata.permissions().mode() & 0o077 == 0 => Vec::new(),
+        Ok(metadata) if metadata.is_dir() => {
+            let entries = fs::read_dir(path).into_iter().flatten().flatten();
+            entries.flat_map(|entry| public_files(&entry.path())).collect()
+        }
+        Ok(_) => vec![path.to_owned()],
+        Err(_) => Vec::new(),
+    }
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread")]
+async fn other_accounts_can_read_no_file_of_a_node_or_of_its_states() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let site = Site::start().await;
+    let nodes = [start(&site, 11).await];
+    let (routes, partition) = site.create_topic(&[11]).await;
+    submit(&routes, &nodes, vec![0; 2 << 20]).await;
+    let states = &nodes[0].0;
+    assert!(eventually(|| states.progress()[0].state.as_ref().unwrap().checkpoint_bytes > 0));
+
+    // These are the modes under a umask of 022.
+    let read = states.read(partition, Freshness::Latest, |counter| counter.scratch.join("file"));
+    let directory = &site.spec(11).log_dirs[0];
+    fs::set_permissions(read.await.unwrap().1, fs::Permissions::from_mode(0o644)).unwrap();
+    fs::set_permissions(directory, fs::Permissions::from_mode(0o755)).unwrap();
+    assert_eq!(public_files(directory), [] as [PathBuf; 0]);
+}
