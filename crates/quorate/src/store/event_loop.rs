@@ -13,6 +13,7 @@ use quorate_store::{
     StoreNode, StoreOutput, StoreRequest, StoreResponse,
 };
 use quorate_types::{MonoTime, NodeId, catch_panic};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::timeout;
@@ -76,9 +77,10 @@ impl StoreThread {
         let (running, ended) = crossbeam_channel::bounded(0);
 
         let broker = connections.broker.clone();
+        let user_runtime = Handle::current();
         let name = format!("store-{}", broker.id());
         thread::Builder::new().name(name.clone()).spawn(move || {
-            let event_loop = EventLoop::new(Arc::new(connections), replicas);
+            let event_loop = EventLoop::new(Arc::new(connections), replicas, user_runtime);
             let result = catch_panic(|| event_loop.run_until(stopping, &name, socket, inbox));
 
             // Without its store, the broker would keep leaderships that nobody serves.
@@ -108,10 +110,17 @@ struct EventLoop {
     /// The leaders to which a connection is open or being opened, each with its last error.
     leaders: BTreeMap<NodeId, String>,
     waiters: BTreeMap<u64, Waiter>,
+    /// The runtime that has started the node. The user's code runs in its context, because a task
+    /// on the store's own runtime would share one thread with the commits of all topics.
+    user_runtime: Handle,
 }
 
 impl EventLoop {
-    fn new(connections: Arc<Connections>, replicas: HostedReplicas) -> EventLoop {
+    fn new(
+        connections: Arc<Connections>,
+        replicas: HostedReplicas,
+        user_runtime: Handle,
+    ) -> EventLoop {
         EventLoop {
             node: StoreNode::new(replicas.clone()),
             replicas,
@@ -119,6 +128,7 @@ impl EventLoop {
             open: BTreeMap::new(),
             leaders: BTreeMap::new(),
             waiters: BTreeMap::new(),
+            user_runtime,
         }
     }
 
@@ -156,7 +166,11 @@ impl EventLoop {
         let mut events = Vec::new();
         loop {
             let now = clock.now();
-            self.node.drive(now.mono, now.wall);
+            {
+                // A refused read is dropped here, with the user's values in it.
+                let _context = self.user_runtime.enter();
+                self.node.drive(now.mono, now.wall);
+            }
             while let Some(output) = self.node.poll() {
                 self.execute(output);
             }
@@ -247,9 +261,13 @@ impl EventLoop {
             },
             StoreOutput::Run(job) => {
                 let connections = self.connections.clone();
-                tokio::task::spawn_blocking(move || match catch_panic(|| job.run()) {
-                    Ok(result) => drop(connections.events.send(Event::JobDone(result))),
-                    Err(panic) => connections.broker.abort(format!("its store has {panic}")),
+                let user_runtime = self.user_runtime.clone();
+                tokio::task::spawn_blocking(move || {
+                    let _context = user_runtime.enter();
+                    match catch_panic(|| job.run()) {
+                        Ok(result) => drop(connections.events.send(Event::JobDone(result))),
+                        Err(panic) => connections.broker.abort(format!("its store has {panic}")),
+                    }
                 });
             }
         }

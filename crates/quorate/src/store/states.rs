@@ -22,7 +22,8 @@ use crate::{BrokerSpec, RunningBroker};
 ///
 /// The state is only a cache. The store keeps the commands and the checkpoints durable, and builds
 /// the state anew at each start, so you need neither syncs nor a recovery. All methods run on
-/// threads that may block. Code that makes no progress for 30 s counts as failed.
+/// threads that may block, and `tokio::spawn` there uses the runtime that has called
+/// [`States::start`]. Code that makes no progress for 30 s counts as failed.
 ///
 /// `PartitionStateSuite` (feature `conformance`) tests an implementation.
 pub trait PartitionState: Sized + Send + 'static {

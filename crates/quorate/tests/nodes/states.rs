@@ -4,10 +4,11 @@ use std::assert_matches;
 use std::fs;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use quorate::metadata::PartitionId;
 use quorate::routing::{Retry, Routes};
 use quorate::store::{
     CheckpointJob, Entry, Freshness, PartitionState, PartitionStateSuite, StateViolation, States,
@@ -17,6 +18,7 @@ use quorate::types::{Address, NodeId};
 use quorate::{HttpServer, RunningBroker};
 use quorate_store::Hello;
 use quorate_test_support::TIMEOUT;
+use tokio::runtime;
 use tokio::time::timeout;
 
 use crate::common::eventually;
@@ -196,4 +198,67 @@ async fn other_accounts_can_read_no_file_of_a_node_or_of_its_states() {
     fs::set_permissions(read.await.unwrap().1, fs::Permissions::from_mode(0o644)).unwrap();
     fs::set_permissions(directory, fs::Permissions::from_mode(0o755)).unwrap();
     assert_eq!(public_files(directory), [] as [PathBuf; 0]);
+}
+
+/// Each callback that has run, with the runtime on which its tasks would run.
+static RUNTIMES: Mutex<Vec<(&str, Option<runtime::Id>)>> = Mutex::new(Vec::new());
+
+fn note_runtime(callback: &'static str) {
+    let runtime = runtime::Handle::try_current().ok().map(|handle| handle.id());
+    RUNTIMES.lock().unwrap().push((callback, runtime));
+}
+
+struct Spawner;
+
+impl PartitionState for Spawner {
+    fn restore(_: &Path, _: Option<&mut dyn Read>) -> io::Result<Spawner> {
+        note_runtime("restore");
+        Ok(Spawner)
+    }
+
+    fn apply(&mut self, _: &Entry) -> io::Result<Bytes> {
+        note_runtime("apply");
+        Ok(Bytes::new())
+    }
+
+    fn checkpoint(&mut self) -> io::Result<impl CheckpointJob + use<>> {
+        note_runtime("checkpoint");
+        Ok(|_: &mut dyn Write| {
+            note_runtime("job");
+            Ok(())
+        })
+    }
+}
+
+impl Drop for Spawner {
+    fn drop(&mut self) {
+        note_runtime("drop");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_tasks_of_a_state_run_on_the_runtime_that_has_started_the_node() {
+    let site = Site::start().await;
+    let (states, _broker) = States::<Spawner>::start(site.spec(11), loopback()).await.unwrap();
+    let (routes, partition) = site.create_topic(&[11]).await;
+    let id = WriteIds::new().next_id();
+    let submit = routes.call("t", 0, async |_| {
+        Retry::if_retriable(states.submit(partition, id, vec![0; 2 << 20]).await)
+    });
+    timeout(TIMEOUT, submit).await.unwrap().unwrap().unwrap();
+    assert!(eventually(|| states.progress()[0].state.as_ref().unwrap().checkpoint_bytes > 0));
+    states.read(partition, Freshness::Latest, |_| note_runtime("read")).await.unwrap();
+
+    // The node drops a refused read with all that it has captured.
+    let (unknown, captured) = (PartitionId::new(partition.topic, 9), Spawner);
+    states.read(unknown, Freshness::Any, move |_| drop(captured)).await.unwrap_err();
+
+    // The other dropped value is the state that has verified the checkpoint.
+    let count = |name| RUNTIMES.lock().unwrap().iter().filter(|(it, _)| *it == name).count();
+    assert!(eventually(|| count("drop") == 2));
+    assert!(["restore", "apply", "checkpoint", "job", "read"].map(count).iter().all(|it| *it > 0));
+    let own = Some(runtime::Handle::current().id());
+    let mut elsewhere = RUNTIMES.lock().unwrap().clone();
+    elsewhere.retain(|(_, runtime)| *runtime != own);
+    assert_eq!(elsewhere, []);
 }
