@@ -23,7 +23,7 @@ use crate::messages::{Body, Fetch, Peer, memory_of};
 use crate::requests::{MAX_ENTRY_BYTES, StoreError, StoreResponse, Token, WriteId};
 use crate::round::{Query, Round};
 use crate::tasks::MAX_SILENCE;
-use crate::writers::encode_write;
+use crate::writers::{encode_write, is_in_future};
 
 /// A batch is full once it has this size. Its last write can nearly double it.
 const BATCH_BYTES: usize = MAX_ENTRY_BYTES;
@@ -207,6 +207,11 @@ impl Leader {
                 let epoch = log.epoch_at(offset).unwrap_or(self.epoch);
                 let token = Token { partition: round.partition, offset, epoch };
                 self.appended.push((write.caller.clone(), token));
+            }
+            // The agreed time misses a suspend until the nodes have compared their clocks again.
+            // This node's clock may also be as wrong as the client's, so nothing is stored yet.
+            Err(StoreError::IdInFuture) if !is_in_future(write.id.time, round.own_wall) => {
+                round.fail(&write.caller, StoreError::Unavailable);
             }
             Err(error) => round.fail(&write.caller, error),
         }

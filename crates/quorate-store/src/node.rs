@@ -113,6 +113,7 @@ pub struct StoreNode {
     /// The time of the last drive, and since when the wall clock has not jumped back.
     now: MonoTime,
     wall: WallTime,
+    own_wall: WallTime,
     steady_since: WallTime,
     confirmed: Option<WallTime>,
     outputs: VecDeque<StoreOutput>,
@@ -144,6 +145,7 @@ impl StoreNode {
             pulse: None,
             now: MonoTime::ZERO,
             wall: WallTime(0),
+            own_wall: WallTime(0),
             steady_since: WallTime(0),
             confirmed: None,
             outputs: VecDeque::new(),
@@ -352,6 +354,7 @@ impl StoreNode {
             self.link = Some((link.work(), link.clock()));
         }
 
+        self.own_wall = wall;
         if let Some((work, clock)) = &self.link {
             wall = clock.correct(now, wall);
             self.confirmed = clock.confirmed(now);
@@ -420,6 +423,7 @@ impl StoreNode {
 
     fn new_round(&self, partition: PartitionId) -> Round {
         let mut round = Round::new(partition, self.now, self.wall);
+        round.own_wall = self.own_wall;
         round.steady_since = self.steady_since;
         round.confirmed = self.confirmed;
         round.is_backlogged = self.jobs.is_backlogged(partition.topic);

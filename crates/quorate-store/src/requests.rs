@@ -123,8 +123,12 @@ pub enum StoreError {
     /// The leader's disk is full. A follower with room may take over.
     #[error("the leader's disk is out of space; delete a topic, lower a retention, or add a node")]
     OutOfSpace,
-    /// The replica or its disk has failed, or the node has stopped.
-    #[error("the replica has failed or its node has stopped; retry at the next leader")]
+    /// The replica or its disk has failed, or the node has stopped. Also if the id of a write is in
+    /// the future only by the time on which the nodes have last agreed, as after a suspend.
+    #[error(
+        "the replica has failed, its node has stopped, or its clock is ahead of the other nodes'; \
+         retry, and see `health`"
+    )]
     Unavailable,
     /// The data is larger than [`MAX_ENTRY_BYTES`], or than the topic's `max.message.bytes`.
     #[error(

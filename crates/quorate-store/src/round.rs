@@ -43,6 +43,8 @@ pub(crate) struct Round {
     pub partition: PartitionId,
     pub now: MonoTime,
     pub wall: WallTime,
+    /// The node's own clock, before the correction that gives `wall`.
+    pub own_wall: WallTime,
     /// A time that has passed even if one clock is wrong, if the node knows one.
     pub confirmed: Option<WallTime>,
     /// The time since which the wall clock has not jumped back.
@@ -79,6 +81,7 @@ impl Round {
             partition,
             now,
             wall,
+            own_wall: wall,
             confirmed: None,
             steady_since: wall,
             sync_time: Duration::ZERO,

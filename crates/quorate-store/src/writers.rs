@@ -59,6 +59,11 @@ pub(crate) fn time_of_write(entry: &[u8]) -> Option<WallTime> {
     Some(get_write(&mut entry.strip_prefix(&[WRITE])?, Offset::ZERO).ok()?.appended_at)
 }
 
+/// Rule 4.
+pub(crate) fn is_in_future(time: WallTime, now: WallTime) -> bool {
+    time.0 > now.0.saturating_add(MAX_CLOCK_LEAD_MS)
+}
+
 fn put_write(bytes: &mut Vec<u8>, id: WriteId, appended_at: WallTime) {
     bytes.put_slice(id.writer.as_bytes());
     bytes.put_u64(id.sequence);
@@ -102,9 +107,8 @@ impl Writers {
     ) -> Result<Option<Offset>, StoreError> {
         // Rule 6. A steady clock forgets only what is idle, and an id can be a little ahead.
         let forgotten_until = self.forgotten_until.map(|until| {
-            let is_in_future = until.0 > now.0.saturating_add(MAX_CLOCK_LEAD_MS);
             let idle_until = WallTime(now.0.saturating_sub(MIN_IDLE_MS - MAX_CLOCK_LEAD_MS));
-            if is_in_future { steady_since.max(idle_until) } else { until }
+            if is_in_future(until, now) { steady_since.max(idle_until) } else { until }
         });
 
         match self.last_writes.get(&id.writer) {
@@ -118,7 +122,7 @@ impl Writers {
             None => {}
         }
 
-        if id.time.0 > now.0.saturating_add(MAX_CLOCK_LEAD_MS) {
+        if is_in_future(id.time, now) {
             return Err(StoreError::IdInFuture);
         }
         Ok(None)

@@ -168,3 +168,24 @@ fn a_follower_drops_a_batch_that_finds_no_room_and_fetches_it_again() {
     assert!(directory.is_intact());
     assert_eq!(cluster.end(B), 2);
 }
+
+#[test]
+fn after_a_suspend_of_all_machines_a_write_is_retriable_until_the_clocks_agree() {
+    const HOUR_MS: i64 = 3_600_000;
+    let mut cluster = Cluster::new(&[A, B, C]);
+
+    // The monotonic clocks do not count a suspend.
+    cluster.nodes.values_mut().for_each(|node| node.clock_error_ms = HOUR_MS);
+    let current = WriteId { time: WallTime(HOUR_MS), ..id(1, 1) };
+    let ahead = WriteId { time: WallTime(2 * HOUR_MS), ..id(2, 1) };
+
+    // The first heartbeat is compared with what the other nodes have reported before the suspend.
+    for ahead_ms in [HOUR_MS, 0] {
+        let write = cluster.write(A, current, "a");
+        assert_eq!(cluster.error(write), Some(StoreError::Unavailable));
+        let write = cluster.write(A, ahead, "b");
+        assert_eq!(cluster.error(write), Some(StoreError::IdInFuture));
+        cluster.judge_clock(A, ahead_ms, 0);
+    }
+    assert_eq!(cluster.commit(A, current, "a").offset, Offset(0));
+}
