@@ -113,7 +113,12 @@ impl Layout {
     }
 
     fn read(args: &Args, data_dir: &Path, file: &Path, text: &str) -> anyhow::Result<Layout> {
-        let invalid = || format!("{} is invalid; remove it", file.display());
+        let invalid = || {
+            format!(
+                "{} is damaged or from a later version; use another data directory",
+                file.display()
+            )
+        };
         let value: Value = serde_json::from_str(text).with_context(invalid)?;
 
         let nodes = |kind: &str| -> anyhow::Result<Vec<NodeConfig>> {

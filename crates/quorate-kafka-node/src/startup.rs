@@ -25,15 +25,17 @@ const MAX_CLEAN_SHUTDOWN_BYTES: u64 = 4096;
 /// The maximum size of the list of closed replicas in bytes, which suffices for ten million.
 const MAX_CLOSED_REPLICAS_BYTES: u64 = 1 << 30;
 
+/// A file that this release cannot use may be intact, so the advice removes nothing.
+pub(crate) const BOOTSTRAP_ADVICE: &str = "if a later release has formatted the directory, start that \
+    release. Otherwise restore bootstrap.checkpoint, or copy it from another controller of the cluster. \
+    For a new cluster, you can also format another directory";
+
 /// The reason why a node cannot start although its log can be read.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BootstrapError {
     /// `bootstrap.checkpoint` cannot be read.
-    #[error(
-        "{path} cannot be read: {reason}; restore the file, or remove it if the directory holds a \
-         log: it is not used then"
-    )]
+    #[error("{path} cannot be read: {reason}; {BOOTSTRAP_ADVICE}")]
     Bootstrap {
         /// The file.
         path: String,
@@ -41,11 +43,7 @@ pub enum BootstrapError {
         reason: String,
     },
     /// `bootstrap.checkpoint` sets no `metadata.version`.
-    #[error(
-        "{path} sets no metadata.version, so no cluster can start from it; restore the file, or remove \
-         it if the directory holds a log: it is not used then. Only a directory without a log needs \
-         to be emptied and formatted again"
-    )]
+    #[error("{path} sets no metadata.version, so no cluster can start from it; {BOOTSTRAP_ADVICE}")]
     NoFeatures {
         /// The file.
         path: String,
@@ -53,8 +51,8 @@ pub enum BootstrapError {
     /// The cluster would start with a `metadata.version` that is not supported.
     #[error(
         "{directory} is formatted for a new cluster of metadata.version {level}, and the newest \
-         that is known here is {latest}; empty the directory, which holds no metadata yet, and format \
-         it with --release-version {latest}",
+         that is known here is {latest}; start the later release that has formatted it, or format \
+         another directory with --release-version {latest}",
         latest = MetadataVersion::LATEST
     )]
     NewerFeatures {
@@ -65,8 +63,8 @@ pub enum BootstrapError {
     },
     /// The bootstrap records cannot be applied.
     #[error(
-        "no cluster can start from the records that {directory} is formatted with: {error}; restore its \
-         bootstrap.checkpoint, or empty the directory, which holds no metadata yet, and format it again"
+        "no cluster can start from the records that {directory} is formatted with: {error}; \
+         {BOOTSTRAP_ADVICE}"
     )]
     BadRecords {
         /// The log directory.

@@ -207,10 +207,11 @@ pub enum DirectoryError {
         /// Their id.
         id: DirectoryId,
     },
-    /// The directory of a store has a file that no store has written.
+    /// The directory of a store has a file that this release does not know.
     #[error(
-        "{file:?} is not a file of a store, and may hold the data of another program; give the \
-         store an empty directory, or move the file away"
+        "{file:?} is not a file of a store of this release. Keep the file: if a later release has \
+         run here, the file may hold acknowledged writes, so start that release, and follow its \
+         changelog for a rollback. Another program must not share the directory of a store"
     )]
     UnknownFile {
         /// The file.

@@ -380,7 +380,9 @@ impl ControllerNode {
         self.events.counts.metadata_errors += 1;
         match error {
             // Continuing would serve wrong metadata.
-            EngineError::Committed { .. } => self.stop_with_fault(NodeFailure::CannotApply(error.to_string())),
+            EngineError::Committed { .. } => {
+                self.stop_with_fault(NodeFailure::CannotApply(error.to_string()))
+            }
             EngineError::Command { id, cause, .. } => {
                 let pending = self.pending.commands.get(id);
                 // Only the commands of this node itself have no pending request.
@@ -395,11 +397,12 @@ impl ControllerNode {
                 self.stop_with_fault(NodeFailure::InvalidConfig(reason.clone()))
             }
             // The next attempt would fail for the same reason, after another election.
-            EngineError::Bootstrap { .. } if error.is_fatal() => self
-                .stop_with_fault(NodeFailure::InvalidConfig(format!(
-                    "{error}; a new cluster starts with the records of bootstrap.checkpoint: restore \
-                     that file, or, as the directory holds no metadata yet, empty it and format it again"
-                ))),
+            EngineError::Bootstrap { .. } if error.is_fatal() => {
+                self.stop_with_fault(NodeFailure::InvalidConfig(format!(
+                    "{error}; a new cluster starts with the records of bootstrap.checkpoint: {}",
+                    crate::startup::BOOTSTRAP_ADVICE
+                )))
+            }
             other => self.events.push(NodeEvent::Fault(other.to_string())),
         }
     }

@@ -445,6 +445,7 @@ fn a_bootstrap_file_without_metadata_version_is_rejected() {
     write_bootstrap_file(&mut cluster, controller(1), &encode_snapshot(records));
     let error = cluster.try_start(controller(1)).unwrap_err().to_string();
     assert!(error.contains("sets no metadata.version"), "{error}");
+    assert!(error.contains("later release") && !error.contains("remove"), "{error}");
 }
 
 /// Features, and a partition of a topic that does not exist.

@@ -88,7 +88,11 @@ fn check_has_no_data(dir: &Path, spec: &ControllerSpec, all: &[PathBuf]) -> Resu
             || all.iter().any(|other| other.starts_with(dir.join(name)))
     };
     match entries.iter().find(|entry| !is_harmless(&entry.name)) {
-        Some(entry) => Err(format!("{} holds data ({}); move it away", dir.display(), entry.name)),
+        Some(entry) => Err(format!(
+            "{} holds data ({}); keep it, and recover into empty directories",
+            dir.display(),
+            entry.name
+        )),
         None => Ok(()),
     }
 }

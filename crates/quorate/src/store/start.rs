@@ -132,8 +132,8 @@ impl Store {
     ///
     /// # Errors
     /// As [`BrokerSpec::start`]. Also if `spec` has a storage, if the address for the other nodes
-    /// cannot be used, if a log directory has states or files that no store has written, or if
-    /// `spec` has [defaults](BrokerSpec::topic_defaults) that a store does not obey. Nothing is
+    /// cannot be used, if a log directory has states or files that this release does not know, or
+    /// if `spec` has [defaults](BrokerSpec::topic_defaults) that a store does not obey. Nothing is
     /// registered or changed then.
     pub async fn start(
         spec: BrokerSpec,

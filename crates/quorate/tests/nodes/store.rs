@@ -175,6 +175,17 @@ async fn a_directory_with_foreign_files_is_refused_before_anything_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_refusal_of_a_later_releases_file_advises_to_keep_it() {
+    let site = Site::start().await;
+    site.start_node(11, None).await.1.shutdown().await.unwrap();
+    std::fs::write(site.data.path().join("11/ledger-1"), "acknowledged writes").unwrap();
+
+    let error = Store::start(site.spec(11), loopback()).await.err().unwrap().to_string();
+    assert!(error.contains("later release") && error.contains("Keep the file"), "{error}");
+    assert!(!error.contains("move") && !error.contains("empty"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_default_that_a_store_ignores_is_refused_also_by_a_node_that_has_run_before() {
     let site = Site::start().await;
     site.start_node(11, None).await.1.shutdown().await.unwrap();
