@@ -1,8 +1,9 @@
 //! One SQLite database for each partition, with the notes of one tenant.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate::store::{CheckpointJob, Entry, PartitionState};
@@ -16,19 +17,24 @@ const SETUP: &str = "
 
 pub struct Notes {
     database: Connection,
+    /// The database file, for checkpoints. Closing any descriptor of a file cancels all of the
+    /// process's locks on it, including SQLite's. So the file is opened once, and dropped after
+    /// the connection.
+    file: Arc<File>,
     path: PathBuf,
 }
 
 impl PartitionState for Notes {
     fn restore(scratch: &Path, checkpoint: Option<&mut dyn Read>) -> io::Result<Notes> {
         let path = scratch.join("notes.db");
+        let mut file = File::create_new(&path)?;
         if let Some(reader) = checkpoint {
-            io::copy(reader, &mut File::create(&path)?)?;
+            io::copy(reader, &mut file)?;
         }
 
         let database = Connection::open(&path).map_err(io::Error::other)?;
         database.execute_batch(SETUP).map_err(io::Error::other)?;
-        Ok(Notes { database, path })
+        Ok(Notes { database, file: Arc::new(file), path })
     }
 
     /// A command is the text of a note, and the reply is its id. Clients send no SQL, because
@@ -44,9 +50,10 @@ impl PartitionState for Notes {
 
     fn checkpoint(&mut self) -> io::Result<impl CheckpointJob + use<>> {
         let reader = self.freeze_file().map_err(io::Error::other)?;
-        let path = self.path.clone();
+        let mut file = self.file.clone();
         Ok(move |writer: &mut dyn Write| {
-            io::copy(&mut File::open(path)?, writer)?;
+            file.rewind()?;
+            io::copy(&mut file, writer)?;
             drop(reader);
             Ok(())
         })
@@ -82,4 +89,29 @@ fn the_notes_pass_the_suite() {
 
     let directory = tempfile::tempdir().unwrap();
     quorate::store::PartitionStateSuite::new(directory.path(), commands, view).run().unwrap();
+}
+
+#[test]
+fn a_query_of_another_process_does_not_change_a_checkpoint() {
+    let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let mut notes = Notes::restore(first.path(), None).unwrap();
+    let add_five = |notes: &Notes| {
+        for _ in 0..5 {
+            notes.database.execute("INSERT INTO notes (text) VALUES ('note')", ()).unwrap();
+        }
+    };
+
+    add_five(&notes);
+    notes.checkpoint().unwrap()(&mut io::sink()).unwrap();
+    let job = notes.checkpoint().unwrap();
+    add_five(&notes);
+
+    let mut query = std::process::Command::new("sqlite3");
+    query.arg(&notes.path).arg("SELECT count(*) FROM notes");
+    assert_eq!(query.output().expect("this test needs sqlite3").stdout, b"10\n");
+
+    let mut checkpoint = Vec::new();
+    job(&mut checkpoint).unwrap();
+    let restored = Notes::restore(second.path(), Some(&mut &checkpoint[..])).unwrap();
+    assert_eq!(restored.search("note").unwrap().len(), 5);
 }
