@@ -59,14 +59,14 @@ pub(crate) mod v2 {
     #[derive(Debug, Default, Serialize, Deserialize)]
     pub(crate) struct Settings {
         pub(crate) quota: Option<u64>,
-        /// Since level 2.
+        /// Since level 2. Before that it is skipped, so that the entry keeps its old form.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub(crate) owner: Option<String>,
     }
 
     /// Below level 2 the response has no owner, which tells the client that none was stored.
     pub(crate) struct Service {
-        /// Stores `owner` even below level 2, to show that version 1 keeps an unknown field.
+        /// Stores `owner` even below level 2, to show that this breaks a rollback.
         pub(crate) ignores_level: bool,
     }
 
@@ -78,10 +78,12 @@ pub(crate) mod v2 {
             let mut settings = tx.get(SETTINGS, &())?.unwrap_or_default();
             settings.quota = change.quota.or(settings.quota);
 
-            // At level 1 a controller of version 1 can become active, and would ignore the field.
+            // At level 1 a controller of version 1 can become active, and cannot read the field.
             if tx.program_level() >= 2 || self.ignores_level {
                 settings.owner = change.owner.or(settings.owner);
             }
+            // An empty name removes the owner.
+            settings.owner.take_if(|owner| owner.is_empty());
 
             tx.put(SETTINGS, &(), &settings)?;
             Ok(settings)

@@ -160,7 +160,7 @@ class UpgradesSuite:
         self.cluster.start_controllers()
 
     @step(
-        "version 1 keeps a field that version 2 has written before level 2, and Porcupine would find its loss",
+        "version 1 refuses to drop a field that was written before level 2, and Porcupine would find its loss",
         needs=["start"],
     )
     def control(self):
@@ -169,7 +169,8 @@ class UpgradesSuite:
         check(settings.change("owner"), settings.history)
 
         self.cluster.deploy("--release", "1")
-        self.cluster.set()
+        code, output = run([str(word) for word in self.cluster._argv(["set"])], WAIT_SECONDS)
+        check(code == 1 and "/owner" in output, output)
         self.cluster.deploy("--release", "2", "--ignore-level")
         check(self.cluster.set().get("owner"), "version 1 has dropped the field")
         now_ns = time.monotonic_ns()

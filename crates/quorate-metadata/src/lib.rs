@@ -79,6 +79,8 @@ mod change;
 mod delta;
 #[cfg(feature = "directory")]
 pub mod directory;
+#[cfg(feature = "serde")]
+mod dropped_fields;
 mod durability;
 mod image;
 mod image_sections;
@@ -100,8 +102,6 @@ mod topic_name;
 mod topics;
 #[cfg(feature = "serde")]
 mod typed_table;
-#[cfg(feature = "serde")]
-mod unknown_fields;
 mod watermarks;
 
 pub use apply::MetadataStateMachine;

@@ -11,8 +11,8 @@ use quorate_types::{TopicId, Uuid};
 use serde_core::Serialize;
 use serde_core::de::DeserializeOwned;
 
+use crate::dropped_fields::dropped_fields;
 use crate::string_keys::{candidates, open_json};
-use crate::unknown_fields::with_unknown_fields;
 use crate::{Change, Delta, MetadataImage, TableError, TableKey, TableValue};
 
 /// The maximum size of an encoded key in bytes.
@@ -34,7 +34,7 @@ const SHOWN_KEY_BYTES: usize = 100;
 ///   later versions of your program. Keys are `Ord`, which rules out floats and the hash
 ///   collections, whose order varies.
 /// - **Stored values outlive your program.** Add fields with `#[serde(default)]`. A value that does
-///   not fit the type is an error of that entry alone, which can still be replaced or removed.
+///   not fit the type is an error of that entry alone, which can still be removed.
 ///
 /// ```
 /// use quorate_engine::ReplicatedState;
@@ -171,13 +171,18 @@ where
     {
         let key = self.encode_key(key)?;
         let refuse = |reason: String| self.unwritable(&key, reason);
-        let value = serde_json::to_vec(value).map_err(|error| refuse(error.to_string()))?;
+        let mut value = serde_json::to_vec(value).map_err(|error| refuse(error.to_string()))?;
         check_entry_size(&key, &value).map_err(refuse)?;
 
         // Some values encode and do not decode, such as NaN. Every reader would fail on them.
         let unreadable = |error| refuse(format!("it could not be read again: {error}"));
         serde_json::from_slice::<K>(&key).map_err(unreadable)?;
-        serde_json::from_slice::<V>(&value).map_err(unreadable)?;
+        let unread = dropped_fields(&value, reencode::<V>, usize::MAX).map_err(unreadable)?;
+
+        // A type may write fields that it does not read back. A trailing space for each of them
+        // lets `update_record` tell them from the fields of another version. Parsers skip it.
+        value.resize(value.len() + unread.len(), b' ');
+        check_entry_size(&key, &value).map_err(refuse)?;
 
         Ok(TableEntryRecord {
             table: self.name.to_owned(),
@@ -188,12 +193,12 @@ where
         })
     }
 
-    /// Like [`put_record`](Self::put_record), but keeps the fields of the entry in `image` that the
-    /// type `V` cannot read, such as those of a newer version of your program.
+    /// Like [`put_record`](Self::put_record), but first checks that the entry in `image` loses
+    /// nothing that another version of your program has written.
     ///
     /// # Errors
-    /// As for `put_record`. The kept fields count towards the size of the value. Also if an item of
-    /// a list has such a field and is edited, because the item cannot be told from a new one.
+    /// As for `put_record`. Also if `V` cannot decode the stored value, or would drop one of its
+    /// fields that is not null. That includes a field that `V` knows only as an alias.
     pub fn update_record<Q>(
         self,
         image: &MetadataImage,
@@ -205,19 +210,13 @@ where
         K: Borrow<Q>,
         Q: Serialize + ?Sized,
     {
-        let mut record = self.put_record(topic, key, value)?;
-        let refuse = |reason: String| {
-            let advice = "to drop all fields that this version cannot read, remove the entry first";
-            self.unwritable(&record.key, format!("{reason}; {advice}"))
-        };
-
-        if let Some(stored) = image.tables().get(self.name, &record.key)
-            && let Some(new) = &record.value
-            && let Some(merged) = with_unknown_fields::<V>(&stored.bytes, new)
-                .map_err(|error| refuse(error.to_string()))?
-        {
-            check_entry_size(&record.key, merged.as_bytes()).map_err(refuse)?;
-            record.value = Some(merged.into());
+        let record = self.put_record(topic, key, value)?;
+        if let Some(stored) = image.tables().get(self.name, &record.key) {
+            check_nothing_dropped::<V>(&stored.bytes).map_err(|reason| {
+                let advice = "run the version that has written it, or declare a retired field or \
+                              variant again; to drop it, remove the entry before the put";
+                self.unwritable(&record.key, format!("this program {reason}; {advice}"))
+            })?;
         }
         Ok(record)
     }
@@ -260,6 +259,29 @@ where
     fn unwritable(self, key: &[u8], reason: String) -> TableError {
         TableError::Unwritable { table: self.name, key: shown_key(key), reason }
     }
+}
+
+fn reencode<V: Serialize + DeserializeOwned>(json: &[u8]) -> serde_json::Result<Vec<u8>> {
+    serde_json::to_vec(&serde_json::from_slice::<V>(json)?)
+}
+
+/// Checks that `V` reads as much of a stored value as the type that has written it.
+fn check_nothing_dropped<V: Serialize + DeserializeOwned>(stored: &[u8]) -> Result<(), String> {
+    let json = stored.trim_ascii_end();
+    let unread_by_writer = stored.len() - json.len();
+    if json == b"null" {
+        return Ok(());
+    }
+
+    let dropped = dropped_fields(json, reencode::<V>, unread_by_writer + 1)
+        .map_err(|error| format!("cannot read the stored value ({error})"))?;
+    if dropped.len() > unread_by_writer {
+        return Err(format!(
+            "would drop the stored field {}",
+            shown_key(dropped.join(" or ").as_bytes())
+        ));
+    }
+    Ok(())
 }
 
 fn check_entry_size(key: &[u8], value: &[u8]) -> Result<(), String> {

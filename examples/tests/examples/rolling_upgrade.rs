@@ -16,23 +16,32 @@ fn set_owner(cluster: &mut ManagerHarness<v1::Service>, owner: Option<&str>) -> 
     cluster.call_as::<v2::Service>(&change).unwrap().owner
 }
 
-/// Whether an owner that version 2 has acknowledged is gone after a rollback and another upgrade.
-fn rollback_loses_owner(ignores_level: bool) -> bool {
+/// A cluster in which version 2 was asked to store an owner, and was then rolled back.
+fn rolled_back(ignores_level: bool) -> ManagerHarness<v1::Service> {
     let mut cluster = ManagerHarness::with_config(ControllerConfig::new(plugins(1, false)), 0);
     cluster.deploy_controller(ControllerConfig::new(plugins(2, ignores_level))).unwrap();
-    let acknowledged = set_owner(&mut cluster, Some("ada"));
+    assert_eq!(set_owner(&mut cluster, Some("ada")).is_some(), ignores_level);
 
     cluster.deploy_controller(ControllerConfig::new(plugins(1, false))).unwrap();
-    cluster.call(&v1::Settings { quota: Some(5) }).unwrap();
-
-    cluster.deploy_controller(ControllerConfig::new(plugins(2, ignores_level))).unwrap();
-    set_owner(&mut cluster, None) != acknowledged
+    cluster
 }
 
 #[test]
-fn a_rollback_loses_no_field_even_if_it_is_written_before_its_level() {
-    assert!(!rollback_loses_owner(false));
-    assert!(!rollback_loses_owner(true));
+fn after_a_rollback_version_1_changes_what_version_2_has_stored() {
+    let mut cluster = rolled_back(false);
+    let stored = cluster.image().tables().get("settings", b"null").unwrap();
+    assert_eq!(stored.bytes, r#"{"quota":null}"#);
+    assert_eq!(cluster.call(&v1::Settings { quota: Some(5) }).unwrap().quota, Some(5));
+}
+
+#[test]
+fn a_field_that_is_written_before_its_level_blocks_version_1_and_is_not_lost() {
+    let mut cluster = rolled_back(true);
+    let refusal = cluster.call(&v1::Settings { quota: Some(5) }).unwrap_err().to_string();
+    assert!(refusal.contains("/owner"), "{refusal}");
+
+    cluster.deploy_controller(ControllerConfig::new(plugins(2, false))).unwrap();
+    assert_eq!(set_owner(&mut cluster, None).unwrap(), "ada");
 }
 
 #[test]

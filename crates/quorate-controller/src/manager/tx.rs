@@ -177,12 +177,12 @@ impl Tx<'_> {
     /// attached to that topic; to detach the entry, remove it first. No record is written if
     /// nothing changes.
     ///
-    /// The entry keeps its stored fields that the type `V` cannot read, because a newer version of
-    /// your program may have written them. To drop those fields, [`remove`](Self::remove) it first.
-    ///
     /// # Errors
-    /// If the entry cannot be encoded or is too large, or the cluster has not enabled tables. Also
-    /// if an edited item of a list would lose a field that `V` cannot read.
+    /// If the entry cannot be encoded or is too large, or the cluster has not enabled tables.
+    ///
+    /// Also if `V` cannot decode the stored value, or would drop one of its fields that is not
+    /// null, because a newer version of your program may have written it. That includes a field
+    /// that `V` knows only as an alias. To drop the field, first [`remove`](Self::remove) the key.
     pub fn put<K, V, Q>(&mut self, table: Table<K, V>, key: &Q, value: &V) -> Result<(), ApiError>
     where
         K: Serialize + DeserializeOwned + Ord + Borrow<Q>,

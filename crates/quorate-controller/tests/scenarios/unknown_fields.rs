@@ -1,4 +1,4 @@
-//! An older version of a program rewrites the entries of a newer one.
+//! A version of a program does not rewrite an entry of which it would drop a part.
 #![allow(clippy::disallowed_types)] // Users' values may have hash sets.
 
 use std::collections::{BTreeMap, HashSet};
@@ -7,15 +7,19 @@ use std::marker::PhantomData;
 use quorate_controller::manager::*;
 use quorate_controller::{ApiError, ControllerConfig, Plugins};
 use quorate_metadata::Table;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
+trait Stored: Serialize + DeserializeOwned + 'static {}
+
+impl<V: Serialize + DeserializeOwned + 'static> Stored for V {}
+
 /// Stores the JSON of a request through the type `V`, after a removal if the request says so.
 struct Version<V>(PhantomData<fn(V)>);
 
-impl<V: Serialize + DeserializeOwned + 'static> Manager for Version<V> {
+impl<V: Stored> Manager for Version<V> {
     type Request = (bool, String);
     type Response = ();
 
@@ -31,7 +35,7 @@ impl<V: Serialize + DeserializeOwned + 'static> Manager for Version<V> {
 type Newer = Version<Box<RawValue>>;
 
 /// A cluster with this entry, whose controller knows only the type `V`.
-fn rolled_back<V: Serialize + DeserializeOwned + 'static>(stored: &str) -> ManagerHarness<Newer> {
+fn rolled_back<V: Stored>(stored: &str) -> ManagerHarness<Newer> {
     let mut cluster = ManagerHarness::new(Version(PhantomData), 0);
     cluster.call(&(false, stored.to_owned())).unwrap();
 
@@ -40,342 +44,298 @@ fn rolled_back<V: Serialize + DeserializeOwned + 'static>(stored: &str) -> Manag
     cluster
 }
 
-fn entry(cluster: &ManagerHarness<Newer>) -> &str {
-    str::from_utf8(&cluster.image().tables().get("entries", b"0").unwrap().bytes).unwrap()
+fn entry<M: Manager>(cluster: &ManagerHarness<M>) -> Value {
+    serde_json::from_slice(&cluster.image().tables().get("entries", b"0").unwrap().bytes).unwrap()
 }
 
-fn rewritten<V: Serialize + DeserializeOwned + 'static>(stored: Value, new: Value) -> Value {
+/// Checks that the `put` is refused with `cause` and with the way out, and that this way works.
+#[track_caller]
+fn assert_refused<V: Stored>(stored: Value, new: Value, cause: &str) {
+    let mut cluster = rolled_back::<V>(&stored.to_string());
+    let error = cluster.call(&(false, new.to_string())).unwrap_err().to_string();
+    for text in [cause, "retired", "remove the entry"] {
+        assert!(error.contains(text), "no {text:?} in: {error}");
+    }
+    assert_eq!(entry(&cluster), stored);
+
+    cluster.call(&(true, new.to_string())).unwrap();
+}
+
+#[track_caller]
+fn assert_replaced<V: Stored>(stored: Value, new: Value) {
     let mut cluster = rolled_back::<V>(&stored.to_string());
     cluster.call(&(false, new.to_string())).unwrap();
-    serde_json::from_str(entry(&cluster)).unwrap()
+    assert_eq!(entry(&cluster), new);
 }
 
 #[derive(Serialize, Deserialize, PartialEq, Eq, Hash)]
-struct Tenant {
-    #[serde(alias = "limit")]
-    quota: u32,
+struct User {
+    #[serde(alias = "login")]
+    name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     note: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    tags: Vec<String>,
     #[serde(default, skip_serializing)]
     old_credit: u32,
 }
 
-#[test]
-fn unknown_fields_stay_and_known_ones_can_be_cleared() {
-    for (stored, expected) in [
-        (json!({"quota": 1, "owner": "a"}), json!({"quota": 2, "owner": "a"})),
-        (json!({"quota": 1, "note": "n", "owner": "a"}), json!({"quota": 2, "owner": "a"})),
-        (json!({"quota": 1, "note": null}), json!({"quota": 2})),
-        (json!({"quota": 1, "old_credit": 5, "owner": "a"}), json!({"quota": 2, "owner": "a"})),
-        // The type would find this field twice.
-        (json!({"limit": 1, "owner": "a"}), json!({"quota": 2, "owner": "a"})),
-        (json!("unreadable"), json!({"quota": 2})),
-    ] {
-        assert_eq!(rewritten::<Tenant>(stored, json!({"quota": 2})), expected);
-    }
+fn ann() -> Value {
+    json!({"name": "ann"})
+}
+
+fn admin_ann() -> Value {
+    json!({"name": "ann", "is_admin": true})
+}
+
+fn bob() -> Value {
+    json!({"name": "bob"})
 }
 
 #[test]
-fn nested_values_keep_their_own_fields_and_removed_ones_stay_removed() {
-    let (a, b) = (json!({"quota": 1, "owner": "a"}), json!({"quota": 2, "owner": "b"}));
-    assert_eq!(
-        rewritten::<BTreeMap<String, Tenant>>(json!({"a": a, "b": b}), json!({"b": {"quota": 3}})),
-        json!({"b": {"quota": 3, "owner": "b"}})
-    );
-
-    for (new, expected) in [
-        (json!([{"quota": 2}]), json!([b])),
-        (json!([{"quota": 2}, {"quota": 1}, {"quota": 3}]), json!([b, a, {"quota": 3}])),
-    ] {
-        assert_eq!(rewritten::<Vec<Tenant>>(json!([a, b]), new), expected);
-    }
-}
-
-#[test]
-fn each_item_of_a_set_keeps_its_own_fields() {
-    let stored = Value::from_iter((0..20).map(|quota| json!({"quota": quota, "twin": quota})));
-    let new = Value::from_iter((1..20).map(|quota| json!({"quota": quota})));
-
-    let set = rewritten::<HashSet<Tenant>>(stored, new);
-    assert_eq!(set.as_array().unwrap().len(), 19);
-    for item in set.as_array().unwrap() {
-        assert_eq!(item["twin"], item["quota"]);
-    }
-}
-
-#[test]
-fn an_unchanged_value_writes_nothing_and_a_removal_drops_the_fields() {
-    let mut cluster =
-        rolled_back::<Tenant>(r#"{"quota":1,"id":340282366920938463463374607431768211455}"#);
-    let end = cluster.log_end();
-    cluster.call(&(false, r#"{"quota":1}"#.to_owned())).unwrap();
-    assert_eq!(cluster.log_end(), end);
-
-    cluster.call(&(false, r#"{"quota":2}"#.to_owned())).unwrap();
-    assert!(entry(&cluster).contains(&u128::MAX.to_string()));
-
-    cluster.call(&(true, r#"{"quota":2}"#.to_owned())).unwrap();
-    assert_eq!(entry(&cluster), r#"{"quota":2}"#);
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(tag = "kind")]
-enum Internal {
-    Trial,
-    Paid,
-    Team { seats: u32 },
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(tag = "kind", content = "plan")]
-enum Adjacent {
-    Trial { seats: u32 },
-    Paid { seats: u32 },
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(untagged)]
-enum Untagged {
-    Team { seats: u32, admins: u32 },
-    Paid { seats: u32 },
-    Trial { days: u32 },
-}
-
-#[derive(Serialize, Deserialize)]
-struct Flattened {
-    #[serde(flatten)]
-    plan: Internal,
-}
-
-#[test]
-fn no_field_moves_to_another_variant() {
-    let (trial, paid) = (json!({"kind": "Trial", "delete_at": 7}), json!({"kind": "Paid"}));
-    assert_eq!(rewritten::<Internal>(trial.clone(), paid.clone()), paid);
-    assert_eq!(rewritten::<Flattened>(trial.clone(), paid.clone()), paid);
-    assert_eq!(
-        rewritten::<BTreeMap<String, Internal>>(
-            json!({"a": trial, "b": trial}),
-            json!({"a": paid, "b": {"kind": "Trial"}})
-        ),
-        json!({"a": paid, "b": trial})
-    );
-
-    let trial = json!({"kind": "Trial", "plan": {"seats": 1, "delete_at": 7}});
-    let paid = json!({"kind": "Paid", "plan": {"seats": 1}});
-    assert_eq!(rewritten::<Adjacent>(trial, paid.clone()), paid);
-
-    let variants = [json!({"seats": 1, "admins": 1}), json!({"seats": 1}), json!({"days": 1})];
-    for (from, to) in [(0, 1), (1, 0), (1, 2), (2, 1)] {
-        let mut stored = variants[from].clone();
-        stored["newer"] = 7.into();
-        assert_eq!(rewritten::<Untagged>(stored, variants[to].clone()), variants[to]);
-    }
-}
-
-#[derive(Serialize, Deserialize)]
-enum Status {
-    Trial,
-    Paid,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Account {
-    name: String,
-    kind: Status,
-    plan: Internal,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    extra: Option<Value>,
-}
-
-#[test]
-fn a_value_that_keeps_its_variant_keeps_its_fields() {
-    let team = |seats| json!({"kind": "Team", "seats": seats, "newer": 7});
-    assert_eq!(rewritten::<Internal>(team(1), json!({"kind": "Team", "seats": 2})), team(2));
-    assert_eq!(
-        rewritten::<Untagged>(json!({"days": 1, "newer": 7}), json!({"days": 2})),
-        json!({"days": 2, "newer": 7})
-    );
-
-    // Neither a string, nor an enum without fields, nor an optional field is a tag.
-    let stored = json!({"name": "a", "kind": "Trial", "plan": team(1), "extra": 1, "owner": "o"});
-    let mut new = json!({"name": "b", "kind": "Paid", "plan": {"kind": "Paid"}});
-    let merged = rewritten::<Account>(stored, new.clone());
-    new["owner"] = "o".into();
-    assert_eq!(merged, new);
-}
-
-#[test]
-fn an_edited_item_that_would_lose_a_field_is_refused_until_the_field_is_dropped() {
-    for stored in [r#"[{"quota":1,"owner":"a"}]"#, r#"[{"quota":1,"owner":"a"},{"quota":1}]"#] {
-        let mut cluster = rolled_back::<Vec<Tenant>>(stored);
-        let edited = stored.replace(r#"1,"owner":"a""#, "2");
-        let error = cluster.call(&(false, edited.clone())).unwrap_err().to_string();
-        assert!(error.contains(r#""owner""#) && error.contains("remove"), "{error}");
-        assert_eq!(entry(&cluster), stored);
-
-        cluster.call(&(true, edited.clone())).unwrap();
-        assert_eq!(entry(&cluster), edited);
-    }
-}
-
-#[test]
-fn an_unknown_field_blocks_no_other_edit() {
-    let item = json!({"quota": 1, "owner": "a"});
-    assert_eq!(
-        rewritten::<Vec<Tenant>>(
-            json!([item, {"limit": 2, "old_credit": 5}]),
-            json!([{"quota": 1}, {"quota": 3}])
-        ),
-        json!([item, {"quota": 3}])
-    );
-    assert_eq!(
-        rewritten::<(Tenant, u32)>(json!([item, 1]), json!([{"quota": 2}, 2])),
-        json!([{"quota": 2, "owner": "a"}, 2])
-    );
-
-    // Many values of one shape do not use up the probes.
-    let all =
-        |value: Value| Value::from_iter((0..2000).map(|key| (key.to_string(), value.clone())));
-    assert_eq!(
-        rewritten::<BTreeMap<String, Tenant>>(all(item), all(json!({"quota": 2, "note": "n"}))),
-        all(json!({"quota": 2, "note": "n", "owner": "a"}))
-    );
-}
-
-#[test]
-fn a_field_that_is_set_to_its_default_is_stored_beside_a_retired_one() {
+fn a_new_owner_does_not_inherit_the_field_of_the_old_one() {
     #[derive(Serialize, Deserialize)]
-    struct Limits {
+    struct Bucket {
+        owner: Option<User>,
+    }
+
+    for owner in [bob(), ann(), Value::Null] {
+        let stored = json!({"owner": admin_ann()});
+        assert_refused::<Bucket>(stored, json!({"owner": owner}), "/owner/is_admin");
+    }
+}
+
+#[test]
+fn swapped_structs_do_not_exchange_their_fields() {
+    #[derive(Serialize, Deserialize)]
+    struct Pair {
+        first: User,
+        second: User,
+    }
+
+    let stored = json!({"first": admin_ann(), "second": bob()});
+    assert_refused::<Pair>(stored, json!({"first": bob(), "second": ann()}), "/first/is_admin");
+}
+
+#[test]
+fn an_item_that_moves_to_another_list_does_not_lose_its_field() {
+    assert_refused::<BTreeMap<String, Vec<User>>>(
+        json!({"active": [bob(), admin_ann()], "former": []}),
+        json!({"active": [bob()], "former": [ann()]}),
+        "/active/1/is_admin",
+    );
+}
+
+#[test]
+fn only_a_null_holds_nothing() {
+    assert_replaced::<User>(json!({"name": "ann", "newer": null, "note": null}), bob());
+    assert_replaced::<User>(Value::Null, bob());
+    for value in [json!(false), json!(0), json!(""), json!([]), json!({}), json!([null])] {
+        assert_refused::<User>(json!({"name": "ann", "newer": value}), bob(), "/newer");
+    }
+}
+
+#[test]
+fn an_alias_and_a_field_that_is_never_written_count_as_retired() {
+    assert_refused::<User>(json!({"login": "ann"}), bob(), "/login");
+    assert_refused::<User>(json!({"name": "ann", "old_credit": 5}), bob(), "/old_credit");
+}
+
+#[test]
+fn a_declared_field_can_be_cleared() {
+    assert_replaced::<User>(json!({"name": "ann", "note": "n", "tags": ["t"]}), ann());
+
+    // An earlier version had no `skip_serializing_if`.
+    let all = |user: Value| Value::from_iter((0..500).map(|key| (key.to_string(), user.clone())));
+    assert_replaced::<BTreeMap<String, User>>(all(json!({"name": "a", "tags": []})), all(bob()));
+}
+
+#[test]
+fn defaults_and_other_spellings_of_numbers_are_no_loss() {
+    #[derive(Serialize, Deserialize)]
+    struct Rule {
+        weight: f32,
         #[serde(default)]
         quota: u32,
     }
 
-    // Another version may have another default.
-    assert_eq!(
-        rewritten::<Limits>(json!({"retired": 1}), json!({"quota": 0})),
-        json!({"quota": 0, "retired": 1})
-    );
+    let stored = json!([{"weight": 1}, {"weight": 0.123_456_789_012}, {"weight": 1e10}]);
+    assert_replaced::<Vec<Rule>>(stored, json!([{"weight": 2.0, "quota": 0}]));
+
+    let mut cluster = rolled_back::<(u128, Rule)>(&format!(r#"[{},{{"weight":1}}]"#, u128::MAX));
+    cluster.call(&(false, r#"[1,{"weight":2}]"#.to_owned())).unwrap();
+}
+
+#[derive(Serialize, Deserialize, PartialEq, Eq, Hash)]
+#[serde(tag = "kind")]
+enum Plan {
+    Free,
+    Team {
+        #[serde(default)]
+        seats: u32,
+    },
+    Personal(User),
 }
 
 #[test]
-fn no_field_moves_between_variants_beside_a_fallback() {
+fn an_unknown_field_is_found_in_every_form_of_an_enum() {
     #[derive(Serialize, Deserialize)]
-    #[serde(tag = "kind")]
-    enum WithFallback {
-        Trial,
-        Paid,
-        #[serde(untagged)]
-        Unknown(Value),
+    enum External {
+        Empty {},
+    }
+
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "kind", content = "plan")]
+    enum Adjacent {
+        Personal(User),
     }
 
     #[derive(Serialize, Deserialize)]
     #[serde(untagged)]
-    enum OneOrMany {
-        One(Internal),
-        Many(Vec<Internal>),
+    enum Untagged {
+        One(User),
+        Many(Vec<User>),
     }
 
     #[derive(Serialize, Deserialize)]
+    struct Flattened {
+        #[serde(flatten)]
+        plan: Plan,
+        #[serde(flatten)]
+        user: Option<User>,
+    }
+
+    let free = json!({"kind": "Free"});
+    assert_refused::<Plan>(json!({"kind": "Free", "seats": 1}), free.clone(), "/seats");
+    assert_refused::<Flattened>(json!({"kind": "Free", "sla": 1}), free.clone(), "/sla");
+    assert_refused::<External>(json!({"Empty": {"sla": 1}}), json!({"Empty": {}}), "/Empty/sla");
+    assert_refused::<Untagged>(json!([admin_ann()]), bob(), "/0/is_admin");
+    let personal = |user| json!({"kind": "Personal", "plan": user});
+    assert_refused::<Adjacent>(personal(admin_ann()), personal(bob()), "/plan/is_admin");
+
+    // Another item has a field of that name.
+    let stored = json!([{"kind": "Team"}, {"kind": "Free", "seats": 0}]);
+    assert_refused::<Vec<Plan>>(stored, json!([]), "/1/seats");
+    assert_replaced::<Plan>(json!({"kind": "Team", "seats": 1}), free);
+}
+
+#[test]
+fn an_unknown_variant_is_not_overwritten() {
+    #[derive(Serialize, Deserialize)]
     #[serde(tag = "kind")]
     enum WithOther {
-        #[serde(alias = "Demo")]
-        Trial,
         #[serde(other)]
         Unknown,
     }
 
-    let (trial, paid) = (json!({"kind": "Trial", "delete_at": 7}), json!({"kind": "Paid"}));
-    assert_eq!(rewritten::<WithFallback>(trial.clone(), paid.clone()), paid);
-    assert_eq!(rewritten::<OneOrMany>(trial.clone(), paid.clone()), paid);
-
-    let unknown = json!({"kind": "Unknown"});
-    assert_eq!(rewritten::<WithOther>(json!({"kind": "New", "sla": 5}), unknown.clone()), unknown);
-    let renamed = json!({"kind": "Demo", "delete_at": 7});
-    assert_eq!(rewritten::<WithOther>(renamed, json!({"kind": "Trial"})), trial);
+    assert_refused::<Plan>(json!({"kind": "Newer"}), json!({"kind": "Free"}), "Newer");
+    assert_refused::<WithOther>(json!({"kind": "Newer"}), json!({"kind": "Unknown"}), "/kind");
 }
 
 #[test]
-fn an_optional_part_is_not_taken_for_a_variant() {
+fn a_map_that_collects_unknown_fields_drops_none() {
     #[derive(Serialize, Deserialize)]
-    struct Listener {
+    struct Open {
+        name: String,
         #[serde(flatten)]
-        tenant: Option<Tenant>,
+        rest: BTreeMap<String, Value>,
     }
 
-    #[derive(Serialize, Deserialize)]
-    #[serde(tag = "kind")]
-    enum Plan {
-        Paid,
-        Trial(Tenant),
-    }
-
-    let (without, with) = (json!({"owner": "o"}), json!({"owner": "o", "quota": 1}));
-    assert_eq!(rewritten::<Listener>(without.clone(), json!({"quota": 1})), with);
-    assert_eq!(rewritten::<Listener>(with, json!({})), without);
-
-    // Only one of the variants knows the field `note`.
-    let paid = json!({"kind": "Paid", "note": "newer"});
-    assert_eq!(
-        rewritten::<BTreeMap<String, Plan>>(
-            json!({"a": paid, "b": {"kind": "Trial", "quota": 1, "note": "n", "owner": "o"}}),
-            json!({"a": {"kind": "Paid"}, "b": {"kind": "Trial", "quota": 1}})
-        ),
-        json!({"a": paid, "b": {"kind": "Trial", "quota": 1, "owner": "o"}})
-    );
+    assert_replaced::<Open>(admin_ann(), bob());
 }
 
 #[test]
-fn items_that_differ_only_in_a_nested_list_keep_their_own_fields() {
-    #[derive(Serialize, Deserialize, PartialEq, Eq, Hash)]
-    struct Group {
-        members: Vec<u32>,
-    }
-
-    let stored = Value::from_iter((0..20).map(|id| json!({"members": [id], "twin": [id]})));
-    let new = Value::from_iter((0..20).map(|id| json!({"members": [id]})));
-    for item in rewritten::<HashSet<Group>>(stored, new).as_array().unwrap() {
-        assert_eq!(item["twin"], item["members"]);
-    }
-
-    let second = json!({"members": [2, 1], "owner": "b"});
-    let stored = json!([{"members": [1, 2], "owner": "a"}, second]);
-    assert_eq!(rewritten::<Vec<Group>>(stored, json!([{"members": [2, 1]}])), json!([second]));
-}
-
-#[test]
-fn an_item_that_the_type_spells_differently_is_not_edited() {
-    #[derive(Serialize, Deserialize)]
-    struct Rule {
-        weight: f64,
-    }
-
-    assert_eq!(
-        rewritten::<Vec<Rule>>(
-            json!([{"weight": 1, "retired": 1}]),
-            json!([{"weight": 1.0}, {"weight": 2.0}])
-        ),
-        json!([{"weight": 1.0, "retired": 1}, {"weight": 2.0}])
-    );
-}
-
-#[test]
-fn many_changed_values_of_a_map_need_few_probes() {
-    #[derive(Serialize, Deserialize)]
-    enum State {
-        Idle,
-        Done,
-        Running(Tenant, u32),
-    }
-
-    let map = |unit: &str, running: Value| {
-        let value = |key| if key % 2 == 0 { unit.into() } else { json!({"Running": running}) };
-        Value::from_iter((0..3000).map(|key| (key.to_string(), value(key))))
+fn the_order_of_a_set_does_not_matter() {
+    let plan = |number: u32| match number % 3 {
+        0 => json!({"kind": "Team", "seats": number}),
+        1 => json!({"kind": "Personal", "name": number.to_string()}),
+        _ => json!({"kind": "Personal", "name": "ann", "note": number.to_string()}),
     };
-    assert_eq!(
-        rewritten::<BTreeMap<String, State>>(
-            map("Idle", json!([{"quota": 1, "owner": "a"}, 1])),
-            map("Done", json!([{"quota": 2}, 1]))
-        ),
-        map("Done", json!([{"quota": 2, "owner": "a"}, 1]))
-    );
+    let mut plans = Vec::from_iter((1..200).map(plan));
+    plans.extend([json!({"kind": "Team"}), json!({"kind": "Free"})]);
+    assert_replaced::<HashSet<Plan>>(plans.clone().into(), json!([]));
+
+    plans[77]["sla"] = 1.into();
+    assert_refused::<HashSet<Plan>>(plans.into(), json!([]), "/77/sla");
+}
+
+/// Stores the value that its function creates, which may differ from every decoded value.
+struct Writer<V>(fn(u32) -> V);
+
+impl<V: Stored> Manager for Writer<V> {
+    type Request = u32;
+    type Response = ();
+
+    fn handle(&self, tx: &mut Tx<'_>, number: u32) -> Result<(), ApiError> {
+        tx.put(Table::<u8, V>::new("entries"), &0, &self.0(number))
+    }
+}
+
+#[track_caller]
+fn assert_rewrites_its_own_values<V: Stored>(create: fn(u32) -> V) {
+    let mut cluster = ManagerHarness::new(Writer(create), 0);
+    for number in [1, 2, 0, 3] {
+        cluster.call(&number).unwrap();
+        assert_eq!(entry(&cluster), serde_json::to_value(create(number)).unwrap());
+    }
+
+    let end = cluster.log_end();
+    cluster.call(&3).unwrap();
+    assert_eq!(cluster.log_end(), end, "an unchanged value was written");
+}
+
+#[derive(Serialize, Deserialize)]
+struct Summary {
+    #[serde(skip_deserializing)]
+    text: String,
+    #[serde(skip_deserializing)]
+    totals: BTreeMap<String, Vec<u32>>,
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    largest: Option<u32>,
+}
+
+#[test]
+fn no_type_is_refused_a_value_that_it_has_written_itself() {
+    #[derive(Serialize, Deserialize)]
+    struct Nested {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        limit: Option<Option<u32>>,
+    }
+
+    /// Every value decodes as the first variant.
+    #[derive(Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Shadowed {
+        Small { seats: u32 },
+        Large { seats: u32, admins: u32 },
+    }
+
+    assert_rewrites_its_own_values(|number| Nested { limit: Some(number.checked_sub(2)) });
+    assert_rewrites_its_own_values(|seats| Shadowed::Large { seats, admins: 1 });
+    assert_rewrites_its_own_values(|number| Summary {
+        text: number.to_string(),
+        totals: [(number.to_string(), vec![number])].into(),
+        largest: number.checked_sub(1),
+    });
+}
+
+#[test]
+fn a_field_that_is_only_written_hides_no_other_field() {
+    let empty = json!({"text": "", "totals": {}});
+    let mut stored = json!({"text": "of 0.3", "totals": {"a": [1]}});
+    assert_replaced::<Summary>(stored.clone(), empty.clone());
+
+    stored["newer"] = 1.into();
+    assert_refused::<Summary>(stored, empty, "/newer");
+}
+
+#[test]
+fn a_field_that_accepts_anything_hides_no_other_field() {
+    #[derive(Serialize, Deserialize)]
+    struct Lax {
+        #[serde(default, skip_serializing, rename = "old")]
+        _old: IgnoredAny,
+    }
+
+    assert_refused::<Lax>(json!({"newer": 1}), json!({}), "/newer");
 }
