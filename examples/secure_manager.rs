@@ -26,6 +26,8 @@ impl Manager for Router {
     type Response = ();
 
     fn handle(&self, tx: &mut Tx<'_>, (service, address): Self::Request) -> Result<(), ApiError> {
+        // Otherwise each client could redirect the services of all others.
+        tx.authorize_topic(AclOperation::WRITE, &service)?;
         tx.put(ROUTES, &service, &address)
     }
 }

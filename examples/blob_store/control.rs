@@ -2,7 +2,7 @@
 
 use quorate::controller::manager::{Manager, TopicSpec, Tx};
 use quorate::controller::{ApiError, Plugins};
-use quorate::metadata::Table;
+use quorate::metadata::{AclOperation, Table};
 use quorate::placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, StripedPlacer, TopicDescriber,
     UsableBroker,
@@ -48,6 +48,9 @@ impl Manager for Buckets {
     fn handle(&self, tx: &mut Tx<'_>, request: BucketRequest) -> Result<TopicId, ApiError> {
         match request {
             BucketRequest::Put { name, expires_at } => {
+                // Whoever may write to a bucket may also create and delete it.
+                tx.authorize_topic(AclOperation::WRITE, &name)?;
+
                 let spec = TopicSpec::new(&name, 4, 3).with_config("min.insync.replicas", "2");
                 let old = tx.get(BUCKETS, &name)?;
                 let topic = match &old {
@@ -67,7 +70,8 @@ impl Manager for Buckets {
             }
             BucketRequest::Delete { topic } => {
                 // The topic is missing if the client has retried its request.
-                if tx.image().topics().by_id(topic).is_some() {
+                if let Some(bucket) = tx.image().topics().by_id(topic) {
+                    tx.authorize_topic(AclOperation::WRITE, bucket.name())?;
                     tx.delete_topic(topic)?;
                 }
                 Ok(topic)

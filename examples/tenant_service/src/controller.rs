@@ -43,8 +43,9 @@ pub struct Options {
 
 pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
     let cluster = options.cluster;
-    let plugins =
-        Plugins::default().with_manager(Tenants).with_manager_acl_topic("quorate:manager");
+
+    // Only administrators may call this manager, because a request can name any tenant's data.
+    let plugins = Plugins::default().with_manager(Tenants);
     let mut spec = match options.standalone {
         true => ControllerSpec::standalone(options.directory, &cluster.controllers)?,
         false => ControllerSpec::new(NodeId(options.id), options.directory, &cluster.controllers)?,

@@ -133,6 +133,7 @@ fn each_principal_can_do_its_work_and_nothing_else() {
     let denied = "CLUSTER_AUTHORIZATION_FAILED";
     deployment.assert_fails("$ROUTER --as observer set search elsewhere", denied);
     deployment.assert_fails("$ROUTER --as worker-1 set search elsewhere", denied);
+    deployment.assert_fails("$ROUTER --as client set billing elsewhere", "topic billing");
     deployment.assert_fails("$ROUTER --as worker-1 allow worker-1 Write quorate:worker:2", denied);
     deployment.assert_fails("$ROUTER --as client watch", "Read on the topic quorate:observer");
     deployment.assert_fails("$ROUTER --as client worker 3", "Write on the topic quorate:worker:3");
@@ -197,6 +198,22 @@ fn a_data_node_runs_with_the_permission_of_its_own_id() {
         deployment.assert_succeeds(&adapt(line));
     }
     tokio::runtime::Runtime::new().unwrap().block_on(only_permitted_clients_read(&deployment));
+
+    // Bob has the same permissions as the guide's client, but for his own bucket.
+    deployment.assert_succeeds("deploy/create-certificates tls bob");
+    let grants = code_block("sh", "--example blob_store").lines();
+    for line in grants.filter(|line| line.contains("CN=client")) {
+        let line = line.replace("CN=client", "CN=bob").replace("photos", "bobs");
+        deployment.assert_succeeds(&format!("{variables}\n{line}"));
+    }
+    let as_bob = |command: &str| adapt(&format!("blob_store --key tls/bob/key.pem {command}"));
+    deployment.assert_succeeds(&as_bob("create bobs"));
+    // A time of expiry in the past would delete the bucket too.
+    for command in ["delete photos", "create photos 0", "create another"] {
+        deployment.assert_fails(&as_bob(command), "TOPIC_AUTHORIZATION_FAILED");
+    }
+    deployment.assert_succeeds(&as_bob("delete bobs"));
+    deployment.assert_succeeds(&adapt("blob_store --key tls/client/key.pem put photos again"));
 
     let denied = "CLUSTER_AUTHORIZATION_FAILED";
     deployment.assert_fails(&adapt("blob_store --key tls/node-11/key.pem create stolen"), denied);

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_engine::EarlyReturn;
-use quorate_metadata::authorizer::Principal;
 use quorate_protocol::extensions::{Extension, ManagerCallId, ManagerCallStatus};
 use quorate_protocol::messages::{CallManagerRequest, CallManagerResponse};
 use quorate_types::{ErrorCode, catch_panic};
@@ -16,7 +15,7 @@ use super::{RawManager, Tx};
 use crate::error::policy_error;
 use crate::features::{TablesDisabled, check_tables_enabled};
 use crate::quorum_controller::Proposal;
-use crate::{ApiError, QuorumController};
+use crate::{ApiError, QuorumController, RequestContext};
 
 /// Tasks run before requests. Without a minimum interval, the tick would be due again in the same
 /// round, and starve the requests.
@@ -44,11 +43,10 @@ pub(crate) fn handle_call(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
     request: &CallManagerRequest,
-    principal: &Principal,
+    client: &RequestContext,
 ) -> CallManagerResponse {
     let run = |proposal: &mut Proposal<'_>| {
-        let called =
-            catch_panic(|| call_manager(controller, proposal, &request.payload, principal));
+        let called = catch_panic(|| call_manager(controller, proposal, &request.payload, client));
         called.unwrap_or_else(|panic| {
             let message = format!("the manager {}", panic.summary());
             proposal.report_panic(panic);
@@ -172,14 +170,14 @@ fn call_manager(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
     request: &Bytes,
-    principal: &Principal,
+    client: &RequestContext,
 ) -> Result<Bytes, ApiError> {
     let Some(installed) = &controller.config().plugins.manager else {
         return Err(ApiError::new(ErrorCode::UnsupportedVersion, "the controller has no manager"));
     };
     check_payload_size("request", request)?;
 
-    let mut tx = Tx::new(controller, proposal.reborrow(), Some(principal));
+    let mut tx = Tx::new(controller, proposal.reborrow(), Some(client));
     let response =
         controller.timer.time_plugin("manager", || installed.manager.handle_raw(&mut tx, request));
     tx.check_entry_bytes()?;

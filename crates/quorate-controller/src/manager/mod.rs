@@ -66,8 +66,8 @@
 //! - **The authorizer decides who may call the manager,** if an authorizer is configured. Clients
 //!   need ALTER on the cluster, which also lets them change ACLs and passwords. So admit clients
 //!   that are not administrators with
-//!   [`with_manager_acl_topic`](crate::Plugins::with_manager_acl_topic). Finer rules are up to the
-//!   manager, which knows the [principal](Tx::principal).
+//!   [`with_manager_acl_topic`](crate::Plugins::with_manager_acl_topic). The manager must then
+//!   check each request, with [`Tx::authorize_topic`] or by its [principal](Tx::principal).
 //!
 //! # Errors of a manager
 //!

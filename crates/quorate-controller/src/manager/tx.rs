@@ -9,7 +9,7 @@ use quorate_metadata::balancing::{
     format_labels, parse_labels,
 };
 use quorate_metadata::shards::{RESERVED_TABLE_PREFIX, SINGLE_OWNER_CONFIG};
-use quorate_metadata::{ConfigResource, MetadataImage, Table, Topic};
+use quorate_metadata::{AclOperation, ConfigResource, MetadataImage, Table, Topic};
 use quorate_protocol::messages::alter_partition_reassignments::ReassignablePartition;
 use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
@@ -19,13 +19,14 @@ use serde_core::Serialize;
 use serde_core::de::DeserializeOwned;
 
 use super::manager_view::ManagerView;
+use crate::acls::required_operations::acl_operation_name;
 use crate::configuration::check_configs;
 use crate::features::check_tables_enabled;
 use crate::quorum_controller::Proposal;
 use crate::quorum_controller::topics::plan_topic;
 use crate::records::{config_record, version_0_record};
 use crate::replication::check_new_topic_name;
-use crate::{ApiError, ItemError, QuorumController};
+use crate::{ApiError, ItemError, QuorumController, RequestContext};
 
 /// The maximum size of the entries that one [`Tx`] writes, with their keys and the names of their
 /// tables. The limit leaves half of a batch to other records.
@@ -72,7 +73,8 @@ impl TopicSpec {
 pub struct Tx<'a> {
     controller: &'a QuorumController,
     view: ManagerView<'a>,
-    principal: Option<&'a Principal>,
+    /// `None` in a tick.
+    client: Option<&'a RequestContext>,
     active_since: MonoTime,
     /// The size of the entries so far, including an entry that was refused for exceeding the limit.
     entry_bytes: usize,
@@ -83,10 +85,10 @@ impl<'a> Tx<'a> {
     pub(super) fn new(
         controller: &'a QuorumController,
         proposal: Proposal<'a>,
-        principal: Option<&'a Principal>,
+        client: Option<&'a RequestContext>,
     ) -> Tx<'a> {
         let active_since = proposal.soft_state().user_state.active_since;
-        Tx { controller, view: ManagerView::new(proposal), principal, active_since, entry_bytes: 0 }
+        Tx { controller, view: ManagerView::new(proposal), client, active_since, entry_bytes: 0 }
     }
 
     /// The metadata, with the changes so far. A clone is cheap, and lets you iterate while you
@@ -117,7 +119,27 @@ impl<'a> Tx<'a> {
 
     /// The client that has sent the request; `None` in a tick.
     pub fn principal(&self) -> Option<&Principal> {
-        self.principal
+        self.client.map(|client| &client.principal)
+    }
+
+    /// Checks that the controller's authorizer allows the client `operation` on `topic`, which need
+    /// not exist. The other methods check no ACLs, so call this one for whatever a request names.
+    /// A tick may do everything, and so may every client of a controller without an authorizer.
+    ///
+    /// # Errors
+    /// `TOPIC_AUTHORIZATION_FAILED`, with the missing permission.
+    pub fn authorize_topic(&self, operation: AclOperation, topic: &str) -> Result<(), ApiError> {
+        let Some(client) = self.client else {
+            return Ok(());
+        };
+        if self.controller.authorizer_for(self.image(), client).allows_topic(operation, topic) {
+            return Ok(());
+        }
+
+        let principal = &client.principal;
+        let operation = acl_operation_name(operation);
+        let message = format!("{principal} needs an ACL for {operation} on the topic {topic}");
+        Err(ApiError::new(ErrorCode::TopicAuthorizationFailed, message))
     }
 
     /// The monotonic time. The value is meaningless on another controller, so keep it only in the
@@ -583,7 +605,7 @@ impl Tx<'_> {
 
 impl fmt::Debug for Tx<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tx").field("principal", &self.principal).finish_non_exhaustive()
+        f.debug_struct("Tx").field("principal", &self.principal()).finish_non_exhaustive()
     }
 }
 

@@ -124,6 +124,9 @@ impl Plugins {
     /// Lets clients with WRITE on this topic call the manager. Otherwise they need ALTER on the
     /// cluster, which makes them administrators. The topic need not exist.
     ///
+    /// The manager acts with the controller's authority, so it must check what each request names,
+    /// for example with [`Tx::authorize_topic`](crate::manager::Tx::authorize_topic).
+    ///
     /// Choose a name that begins with `quorate:`, such as `quorate:manager`. With any other name,
     /// ACLs for all topics and `allow.everyone.if.no.acl.found` admit clients too.
     #[must_use]

@@ -79,7 +79,7 @@ pub(super) fn handle_request(
         Request::DeleteAcls(request) => acls::delete_acls(proposal, request)?.into(),
 
         Request::CallManager(request) => {
-            manager::handle_call(controller, proposal, request, &context.principal).into()
+            manager::handle_call(controller, proposal, request, context).into()
         }
         _ => reject(proposal, command, &ErrorCode::UnsupportedVersion.into())?,
     })
