@@ -24,8 +24,8 @@ pub(crate) struct QuorumLog<'a, C> {
     /// The encoded records since the last flush. They share a buffer, so that a record costs no
     /// allocation.
     buffer: Writer,
-    /// The place of each record in `buffer`.
-    records: Vec<Range<usize>>,
+    /// The attributes of each record, and its place in `buffer`.
+    records: Vec<(u8, Range<usize>)>,
     batches: Vec<PendingBatch>,
     /// The size of the earlier records that wait for the disk or for a majority.
     pub(crate) backlog_bytes: usize,
@@ -69,15 +69,15 @@ impl<'a, C: Codec> QuorumLog<'a, C> {
             let encoded = C::encode_record(record, &mut self.buffer);
 
             // The size is checked here too, so that an oversized batch is not encoded to its end.
-            let batch_start = self.records.get(first).map_or(start, |record| record.start);
+            let batch_start = self.records.get(first).map_or(start, |(_, place)| place.start);
             let end = self.buffer.len();
             if encoded.is_err() || end == start || end - batch_start > MAX_BATCH_BYTES {
                 return Err(LogAppendError::TooLarge);
             }
-            self.records.push(start..end);
+            self.records.push((C::record_attributes(record), start..end));
         }
 
-        let bytes = data_batch_size(self.records[first..].iter().map(Range::len));
+        let bytes = data_batch_size(self.records[first..].iter().map(|(_, place)| place.len()));
         if bytes > MAX_BATCH_BYTES {
             return Err(LogAppendError::TooLarge);
         }
@@ -162,9 +162,9 @@ impl<C: Codec> Log<RecordOf<C>> for QuorumLog<'_, C> {
         self.join_batches();
 
         let bytes = self.buffer.as_slice();
-        let value = |record: &Range<usize>| &bytes[record.clone()];
+        let value = |(attributes, place): &(u8, Range<usize>)| (*attributes, &bytes[place.clone()]);
         let values = |batch: PendingBatch| self.records[batch.records].iter().map(value).collect();
-        let batches: Vec<Vec<&[u8]>> = self.batches.drain(..).map(values).collect();
+        let batches: Vec<Vec<_>> = self.batches.drain(..).map(values).collect();
         let appended = self.quorum.append(self.now, epoch, self.base, &batches);
         if appended.is_ok() {
             self.appended_bytes += bytes.len();

@@ -56,6 +56,12 @@ pub trait Codec {
     /// If the record cannot be encoded. Its command is rejected as too large.
     fn encode_record(record: &RecordOf<Self>, sink: &mut impl Sink) -> Result<(), CodecError>;
 
+    /// The attributes byte that the record gets in its batch. Readers that do not ask for that byte
+    /// ignore it, so it can say something new about a record in a format that they still read.
+    fn record_attributes(_record: &RecordOf<Self>) -> u8 {
+        0
+    }
+
     /// Decodes a committed batch. A control batch has no records.
     ///
     /// # Errors

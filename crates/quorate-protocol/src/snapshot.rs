@@ -113,9 +113,26 @@ impl SnapshotWriter {
         timestamp: WallTime,
         values: &[impl AsRef<[u8]>],
     ) -> Result<Bytes, SnapshotError> {
-        let batch =
-            batch::encode_data_batch(self.next_offset, self.snapshot_epoch, timestamp, values)?;
-        self.next_offset += values.len() as i64;
+        let records = values.iter().map(|value| (0, value.as_ref()));
+        self.encode_data_batch_with_attributes(timestamp, records)
+    }
+
+    /// Like [`encode_data_batch`](Self::encode_data_batch), with the attributes byte of each record
+    /// before its value.
+    pub fn encode_data_batch_with_attributes<'a>(
+        &mut self,
+        timestamp: WallTime,
+        records: impl ExactSizeIterator<Item = (u8, &'a [u8])> + Clone,
+    ) -> Result<Bytes, SnapshotError> {
+        let base = self.next_offset;
+        let count = records.len() as i64;
+        let batch = batch::encode_data_batch_with_attributes(
+            base,
+            self.snapshot_epoch,
+            timestamp,
+            records,
+        )?;
+        self.next_offset += count;
         Ok(batch)
     }
 

@@ -379,8 +379,9 @@ impl Quorum {
         self.step_raft(now, RaftInput::Shutdown { within });
     }
 
-    /// Appends records as the leader, each item of `batches` as one batch. Call it only after the
-    /// first record of the epoch is committed: followers take data records as the proof of that.
+    /// Appends records as the leader, each item of `batches` as one batch. A record is its
+    /// attributes byte and its value. Call this only after the first record of the epoch is
+    /// committed: followers take data records as the proof of that.
     ///
     /// # Errors
     /// Nothing was appended; see [`QuorumAppendError`].
@@ -389,12 +390,13 @@ impl Quorum {
         now: Now,
         epoch: Epoch,
         base: Offset,
-        batches: &[Vec<impl AsRef<[u8]>>],
+        batches: &[Vec<(u8, &[u8])>],
     ) -> Result<(), QuorumAppendError> {
         let mut next = base;
         let mut encoded = Vec::with_capacity(batches.len());
         for values in batches {
-            let bytes = batch::encode_data_batch(next, epoch, now.wall, values)
+            let records = values.iter().copied();
+            let bytes = batch::encode_data_batch_with_attributes(next, epoch, now.wall, records)
                 .map_err(|_| QuorumAppendError::TooLarge)?;
             if bytes.len() > MAX_BATCH_BYTES {
                 return Err(QuorumAppendError::TooLarge);

@@ -16,11 +16,23 @@ pub fn encode_data_batch(
     timestamp: WallTime,
     values: &[impl AsRef<[u8]>],
 ) -> Result<Bytes, BatchError> {
-    if let Some(index) = values.iter().position(|value| value.as_ref().is_empty()) {
+    let records = values.iter().map(|value| (0, value.as_ref()));
+    encode_data_batch_with_attributes(base, epoch, timestamp, records)
+}
+
+/// Like [`encode_data_batch`], with the attributes byte of each record before its value. Kafka and
+/// [`record_values`](super::BatchView::record_values) ignore that byte.
+pub fn encode_data_batch_with_attributes<'a>(
+    base: Offset,
+    epoch: Epoch,
+    timestamp: WallTime,
+    records: impl ExactSizeIterator<Item = (u8, &'a [u8])> + Clone,
+) -> Result<Bytes, BatchError> {
+    if let Some(index) = records.clone().position(|(_, value)| value.is_empty()) {
         return Err(BatchError::Record { base: base.0, index, reason: "it has no value" });
     }
-    encode_batch(base, epoch, timestamp, 0, None, values.len(), || {
-        values.iter().map(|value| (None, value.as_ref()))
+    encode_batch(base, epoch, timestamp, 0, None, records.len(), || {
+        records.clone().map(|(attributes, value)| (attributes, None, value))
     })
 }
 
@@ -34,7 +46,7 @@ pub fn encode_control_batch(
     let encoded =
         records.iter().map(control::encode_control_record).collect::<Result<Vec<_>, _>>()?;
     encode_batch(base, epoch, timestamp, CONTROL_BIT, None, records.len(), || {
-        encoded.iter().map(|record| (Some(&record.key[..]), &record.value[..]))
+        encoded.iter().map(|record| (0, Some(&record.key[..]), &record.value[..]))
     })
 }
 
@@ -56,9 +68,9 @@ pub(super) fn encode_batch<'a, I>(
     records: impl Fn() -> I,
 ) -> Result<Bytes, BatchError>
 where
-    I: Iterator<Item = (Option<&'a [u8]>, &'a [u8])>,
+    I: Iterator<Item = (u8, Option<&'a [u8]>, &'a [u8])>,
 {
-    let size = records().enumerate().fold(BATCH_HEADER_BYTES, |size, (index, (key, value))| {
+    let size = records().enumerate().fold(BATCH_HEADER_BYTES, |size, (index, (_, key, value))| {
         let body = record_body_size(index, key.map(<[u8]>::len), value.len());
         size.saturating_add(record_size(body))
     });
@@ -85,8 +97,8 @@ where
     batch.put_i16(producer.map_or(-1, |producer| producer.producer_epoch));
     batch.put_i32(producer.map_or(-1, |producer| producer.base_sequence));
     batch.put_i32(count);
-    for (index, (key, value)) in records().enumerate() {
-        write_record(&mut batch, index, key, value);
+    for (index, (attributes, key, value)) in records().enumerate() {
+        write_record(&mut batch, index, attributes, key, value);
     }
     debug_assert_eq!(batch.len(), size);
     let crc = crc32c::crc32c(&batch[CRC_END..]);
@@ -109,10 +121,16 @@ fn record_size(body: usize) -> usize {
     varint_size(saturating_i32(body)).saturating_add(body)
 }
 
-fn write_record(batch: &mut Vec<u8>, index: usize, key: Option<&[u8]>, value: &[u8]) {
+fn write_record(
+    batch: &mut Vec<u8>,
+    index: usize,
+    attributes: u8,
+    key: Option<&[u8]>,
+    value: &[u8],
+) {
     let body = record_body_size(index, key.map(<[u8]>::len), value.len());
     write_varint(batch, saturating_i32(body));
-    batch.push(0); // attributes
+    batch.push(attributes);
     write_varint(batch, 0); // timestamp delta
     write_varint(batch, saturating_i32(index));
     match key {

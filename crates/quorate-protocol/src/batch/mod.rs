@@ -41,7 +41,9 @@ mod varint;
 
 pub use batch_iter::{BatchIter, ValidPrefix, split_batches, valid_prefix};
 pub use batch_view::BatchView;
-pub use encode::{data_batch_size, encode_control_batch, encode_data_batch};
+pub use encode::{
+    data_batch_size, encode_control_batch, encode_data_batch, encode_data_batch_with_attributes,
+};
 pub use error::BatchError;
 pub use header::BatchHeader;
 pub use records::{RawRecord, RawRecords, RecordValues};

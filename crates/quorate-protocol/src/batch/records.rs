@@ -30,6 +30,8 @@ struct RecordCursor {
     count: usize,
     /// The number of bytes before the next record.
     position: usize,
+    /// The attributes byte of the last record.
+    attributes: u8,
     error: Option<BatchError>,
 }
 
@@ -38,7 +40,8 @@ type KeyAndValue<'a> = (Option<&'a [u8]>, &'a [u8]);
 
 impl RawRecords {
     pub(super) fn new(base: i64, control: bool, count: usize, bytes: Bytes) -> RawRecords {
-        let cursor = RecordCursor { base, control, next: 0, count, position: 0, error: None };
+        let cursor =
+            RecordCursor { base, control, next: 0, count, position: 0, attributes: 0, error: None };
         RawRecords { bytes, cursor }
     }
 
@@ -79,9 +82,13 @@ impl RecordCursor {
         self.read_record_body(body)
     }
 
-    fn read_record_body<'a>(&self, mut input: &'a [u8]) -> Result<KeyAndValue<'a>, &'static str> {
+    fn read_record_body<'a>(
+        &mut self,
+        mut input: &'a [u8],
+    ) -> Result<KeyAndValue<'a>, &'static str> {
         const TRUNCATED: &str = "it is truncated";
-        let (_attributes, rest) = input.split_first().ok_or(TRUNCATED)?;
+        let (attributes, rest) = input.split_first().ok_or(TRUNCATED)?;
+        self.attributes = *attributes;
         input = rest;
         if read_varlong(&mut input).ok_or(TRUNCATED)? != 0 {
             return Err("its timestamp delta is not 0");
@@ -143,6 +150,14 @@ impl RecordValues {
     pub fn next_borrowed(&mut self) -> Option<Result<&[u8], BatchError>> {
         let RawRecords { bytes, cursor } = &mut self.0;
         Some(cursor.next(bytes)?.map(|(_, value)| value))
+    }
+
+    /// Yields each value after the attributes byte of its record; see
+    /// [`encode_data_batch_with_attributes`](super::encode_data_batch_with_attributes).
+    pub fn with_attributes(mut self) -> impl Iterator<Item = Result<(u8, Bytes), BatchError>> {
+        std::iter::from_fn(move || {
+            Some(self.next()?.map(|value| (self.0.cursor.attributes, value)))
+        })
     }
 }
 

@@ -194,7 +194,7 @@ impl UserBatch {
         timestamp: WallTime,
         values: &[Bytes],
     ) -> Result<UserBatch, BatchError> {
-        let records = || values.iter().map(|value| (None, &value[..]));
+        let records = || values.iter().map(|value| (0, None, &value[..]));
         let bytes =
             encode_batch(Offset::ZERO, Epoch(-1), timestamp, 0, producer, values.len(), records)?;
         UserBatch::first(&bytes)?.ok_or(BatchError::Empty)
