@@ -19,7 +19,6 @@ struct Lease {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 enum Change {
     Held(String, Lease),
     Freed(String),

@@ -7,6 +7,10 @@
 //! can hold. Such a record is split into fragments, which are records of their own. The log has
 //! none.
 //!
+//! The attribute [`STRICT`] marks the changes in which a reader must not ignore a field. Releases
+//! up to 0.3 neither set nor read it, so their records may have retired fields, and a rollback
+//! works.
+//!
 //! This is version 1 of the format, which stores no version, so that every release can read it. A
 //! later format must announce itself with a record of the kind `FORMAT_VERSION`: in the log before
 //! its first record, and at the start of each snapshot and backup. This version stops there.
@@ -25,8 +29,9 @@ use quorate_types::{Epoch, OffsetAndEpoch, WallTime, catch_panic};
 
 use crate::completed_requests::{Completion, ServiceRequestId};
 use crate::state_machine::{
-    EncodingError, FullState, FullVersion, LogRecord, ServiceController, StateMachine,
+    Change, EncodingError, FullState, FullVersion, LogRecord, ServiceController, StateMachine,
 };
+use crate::unknown_fields::decode_leniently;
 
 /// The target size of a batch in a snapshot, in bytes. Larger records are split into fragments of
 /// this size.
@@ -44,6 +49,10 @@ impl<S: StateMachine> Codec for ServiceController<S> {
     fn encode_record(record: &LogRecord, sink: &mut impl Sink) -> Result<(), CodecError> {
         write_log_record(record, sink);
         Ok(())
+    }
+
+    fn record_attributes(record: &LogRecord) -> u8 {
+        attributes(record)
     }
 
     fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<LogRecord>, CodecError> {
@@ -125,11 +134,21 @@ const LAST_FRAGMENT: u8 = 21;
 /// Followed by the version as a big-endian `u16`.
 const FORMAT_VERSION: u8 = 30;
 
+/// The bit of a record's attributes that stores [`Change::is_strict`].
+const STRICT: u8 = 1;
+
+fn attributes(record: &LogRecord) -> u8 {
+    match record {
+        LogRecord::Change(Change { is_strict: true, .. }) => STRICT,
+        _ => 0,
+    }
+}
+
 fn write_log_record(record: &LogRecord, sink: &mut impl Sink) {
     match record {
         LogRecord::Change(change) => {
             sink.put(&[CHANGE]);
-            sink.put(change);
+            sink.put(&change.bytes);
         }
 
         LogRecord::Completed { request, at_ms, completion } => {
@@ -147,9 +166,11 @@ fn write_log_record(record: &LogRecord, sink: &mut impl Sink) {
     }
 }
 
-fn read_log_record(mut value: Bytes) -> Result<LogRecord, EncodingError> {
+fn read_log_record(attributes: u8, mut value: Bytes) -> Result<LogRecord, EncodingError> {
     match value.try_get_u8()? {
-        CHANGE => Ok(LogRecord::Change(value)),
+        CHANGE => {
+            Ok(LogRecord::Change(Change { bytes: value, is_strict: attributes & STRICT != 0 }))
+        }
         kind @ (COMPLETED | COMPLETED_WITHOUT_EFFECT | COMPLETED_WITHOUT_RESPONSE) => {
             Ok(LogRecord::Completed {
                 request: ServiceRequestId(value.try_get_u128()?),
@@ -171,8 +192,8 @@ fn read_log_record(mut value: Bytes) -> Result<LogRecord, EncodingError> {
     }
 }
 
-fn decode_value(value: Bytes) -> Result<LogRecord, CodecError> {
-    read_log_record(value).map_err(|error| {
+fn decode_value(attributes: u8, value: Bytes) -> Result<LogRecord, CodecError> {
+    read_log_record(attributes, value).map_err(|error| {
         CodecError::new(format!("this version of quorate-service cannot read a record: {error}"))
     })
 }
@@ -180,18 +201,21 @@ fn decode_value(value: Bytes) -> Result<LogRecord, CodecError> {
 /// Decodes a record of the service and applies it.
 pub(crate) fn apply_change<S: StateMachine>(
     state: &mut S::State,
-    change: &[u8],
+    Change { bytes, is_strict }: &Change,
 ) -> Result<(), CodecError> {
-    S::apply(state, &decode_change::<S>(change)?);
+    let record = if *is_strict {
+        S::decode_record(bytes)
+    } else {
+        decode_leniently::<S>(bytes).map(|(record, _)| record)
+    };
+    S::apply(state, &record.map_err(|error| unreadable::<S>(bytes, &error))?);
     Ok(())
 }
 
-fn decode_change<S: StateMachine>(change: &[u8]) -> Result<S::Record, CodecError> {
-    S::decode_record(change).map_err(|error| {
-        let name = S::name();
-        let text = String::from_utf8_lossy(&change[..change.len().min(200)]);
-        CodecError::new(format!("this version of {name} cannot read the record {text}: {error}"))
-    })
+fn unreadable<S: StateMachine>(change: &[u8], error: &EncodingError) -> CodecError {
+    let name = S::name();
+    let text = String::from_utf8_lossy(&change[..change.len().min(200)]);
+    CodecError::new(format!("this version of {name} cannot read the record {text}: {error}"))
 }
 
 /// Decodes the data batches of a snapshot in their order, and joins fragments.
@@ -207,13 +231,17 @@ impl RecordDecoder {
         &mut self,
         batch: &BatchView,
     ) -> impl Iterator<Item = Result<LogRecord, CodecError>> {
-        batch.record_values().filter_map(|value| match value {
-            Ok(value) => self.decode_next(value).transpose(),
+        batch.record_values().with_attributes().filter_map(|record| match record {
+            Ok((attributes, value)) => self.decode_next(attributes, value).transpose(),
             Err(error) => Some(Err(CodecError::new(error))),
         })
     }
 
-    fn decode_next(&mut self, value: Bytes) -> Result<Option<LogRecord>, CodecError> {
+    fn decode_next(
+        &mut self,
+        attributes: u8,
+        value: Bytes,
+    ) -> Result<Option<LogRecord>, CodecError> {
         match &value[..] {
             [FRAGMENT, fragment @ ..] => {
                 self.fragments.extend_from_slice(fragment);
@@ -221,11 +249,11 @@ impl RecordDecoder {
             }
             [LAST_FRAGMENT, fragment @ ..] => {
                 self.fragments.extend_from_slice(fragment);
-                decode_value(mem::take(&mut self.fragments).into()).map(Some)
+                decode_value(attributes, mem::take(&mut self.fragments).into()).map(Some)
             }
             _ => {
                 self.finish()?;
-                decode_value(value).map(Some)
+                decode_value(attributes, value).map(Some)
             }
         }
     }
@@ -243,7 +271,10 @@ impl RecordDecoder {
 pub(crate) fn log_records(
     batch: &BatchView,
 ) -> impl Iterator<Item = Result<LogRecord, CodecError>> {
-    batch.record_values().map(|value| decode_value(value.map_err(CodecError::new)?))
+    batch.record_values().with_attributes().map(|record| {
+        let (attributes, value) = record.map_err(CodecError::new)?;
+        decode_value(attributes, value)
+    })
 }
 
 pub(crate) fn decode_records(batch: &BatchView) -> Result<Vec<LogRecord>, CodecError> {
@@ -271,6 +302,8 @@ pub(crate) struct SnapshotEncoder {
     records: Box<dyn Iterator<Item = Result<LogRecord, EncodingError>> + Send>,
     /// The rest of a record that is split into fragments.
     remaining_fragments: Bytes,
+    /// The attributes of the last record, which all its fragments have.
+    attributes: u8,
     now: WallTime,
 }
 
@@ -297,9 +330,10 @@ impl SnapshotEncoder {
         // This runs on the event loop, so the service is called only for the first batch.
         let changes = std::iter::once(full.state).flat_map(S::snapshot).map(|change| {
             // The snapshot replaces the log, so an unreadable record would lose the whole state.
-            let encoded = S::encode_record(&change)?;
-            decode_change::<S>(&encoded)?;
-            Ok(LogRecord::Change(encoded.into()))
+            let bytes = Bytes::from(S::encode_record(&change)?);
+            let (_, is_strict) =
+                decode_leniently::<S>(&bytes).map_err(|error| unreadable::<S>(&bytes, &error))?;
+            Ok(LogRecord::Change(Change { bytes, is_strict }))
         });
 
         Ok(SnapshotEncoder {
@@ -307,13 +341,14 @@ impl SnapshotEncoder {
             writer: Some(writer),
             records: Box::new(changes.chain(completed.map(Ok))),
             remaining_fragments: Bytes::new(),
+            attributes: 0,
             now,
         })
     }
 
-    /// Writes the values of the next batch, and returns their places in `buffer`. There are none
-    /// after the last batch.
-    fn write_values(&mut self, buffer: &mut Writer) -> Result<Vec<Range<usize>>, CodecError> {
+    /// Writes the values of the next batch, and returns their attributes and their places in
+    /// `buffer`. There are none after the last batch.
+    fn write_values(&mut self, buffer: &mut Writer) -> Result<Vec<(u8, Range<usize>)>, CodecError> {
         let mut values = Vec::new();
         while buffer.len() < TARGET_BATCH_BYTES {
             let start = buffer.len();
@@ -321,7 +356,9 @@ impl SnapshotEncoder {
                 let Some(record) = self.records.next() else {
                     break;
                 };
-                write_log_record(&record.map_err(CodecError::new)?, buffer);
+                let record = record.map_err(CodecError::new)?;
+                self.attributes = attributes(&record);
+                write_log_record(&record, buffer);
             } else {
                 self.write_fragment(buffer);
             }
@@ -331,7 +368,7 @@ impl SnapshotEncoder {
                 self.remaining_fragments = Bytes::copy_from_slice(&buffer.as_slice()[start..]);
                 buffer.truncate(start);
             } else {
-                values.push(start..buffer.len());
+                values.push((self.attributes, start..buffer.len()));
             }
         }
         Ok(values)
@@ -357,13 +394,14 @@ impl SnapshotContent for SnapshotEncoder {
 
         let mut buffer = Writer::with_capacity(2 * TARGET_BATCH_BYTES);
         let places = catch_panic(|| self.write_values(&mut buffer)).map_err(CodecError::new)??;
-        let values: Vec<&[u8]> =
-            places.into_iter().map(|place| &buffer.as_slice()[place]).collect();
+        let records = places
+            .iter()
+            .map(|(attributes, place)| (*attributes, &buffer.as_slice()[place.clone()]));
 
-        let batch = if values.is_empty() {
+        let batch = if places.is_empty() {
             writer.finish(self.now)
         } else {
-            let batch = writer.encode_data_batch(self.now, &values);
+            let batch = writer.encode_data_batch_with_attributes(self.now, records);
             self.writer = Some(writer);
             batch
         };
@@ -381,7 +419,7 @@ mod tests {
         for (kind, completion) in [(10, Completion::NoEffect), (11, Completion::ResponseDropped)] {
             let released = [&[kind][..], &7_u128.to_be_bytes(), &9_i64.to_be_bytes()].concat();
 
-            let record = read_log_record(released.clone().into()).unwrap();
+            let record = read_log_record(0, released.clone().into()).unwrap();
             let LogRecord::Completed { request, at_ms, completion: read } = &record else {
                 panic!("{record:?}");
             };

@@ -104,6 +104,7 @@ mod state_machine;
 mod state_versions;
 #[cfg(feature = "tls")]
 mod tls;
+mod unknown_fields;
 
 pub use backup::{BackupError, backup_from_directory, restore};
 pub use client::{Client, RequestError};

@@ -16,6 +16,7 @@ use crate::encoding::apply_change;
 use crate::event_log::log_if_slow;
 use crate::state_dropper::StateDropper;
 use crate::state_versions::{SpeculativeState, StateVersion};
+use crate::unknown_fields::{decode_leniently, decode_strictly};
 
 /// A larger response to a request without records is not written to the log. A retry computes it
 /// again.
@@ -40,16 +41,14 @@ pub type EncodingError = Box<dyn std::error::Error + Send + Sync>;
 /// During a rolling upgrade, the nodes run different versions of your program, and the log still
 /// contains records that earlier versions wrote. These rules keep the versions compatible:
 ///
-/// - **Reject unknown fields** with `#[serde(deny_unknown_fields)]` on every type in a record. A
-///   node that cannot decode a record then stops. Otherwise it drops the field, and its next
-///   snapshot makes that loss permanent.
-/// - **Keep old records readable.** Never remove a variant or a field. To retire a field, make it
-///   optional in one release, and stop writing it in the next.
+/// - **Write a new field or variant only when all nodes can read it.** A node that finds an unknown
+///   one stops, because its next snapshot would lose it. So that takes two releases. The first
+///   applies it, and keeps it in snapshots once it has seen it. Only the second pushes it. Make a
+///   new field an `Option` with `#[serde(default, skip_serializing_if = "Option::is_none")]`.
+/// - **Keep a retired field or variant declared** until no log, snapshot or backup has it. Make a
+///   field such an `Option` in one release, and stop setting it in the next.
 /// - **Keep the meaning of old records.** `apply` must treat an old record exactly as the earlier
 ///   version did.
-/// - **Introduce a new variant or field in two releases.** The first release applies it, and keeps
-///   it in snapshots once it has seen it. Only the second release pushes it. Make a new field an
-///   `Option` with `#[serde(default, skip_serializing_if = "Option::is_none")]`.
 /// - **Upgrade the clients last.** An old leader rejects an unknown kind of request with
 ///   `RequestError::Incompatible`.
 pub trait StateMachine: Sized + Send + 'static {
@@ -57,13 +56,7 @@ pub trait StateMachine: Sized + Send + 'static {
     /// be cheap, like those of [`OrdMap`](crate::OrdMap).
     type State: Clone + Default + Send + Sync + 'static;
     /// One change of the state. Records stay in the log, so later versions of the service must be
-    /// able to read them.
-    ///
-    /// Give every type in a record `#[serde(deny_unknown_fields)]`. Otherwise an old node drops a
-    /// new field, and its state differs for good. A new variant or field takes two releases: the
-    /// first reads it, and only the second pushes it. A new field is therefore an `Option` with
-    /// `#[serde(default, skip_serializing_if = "Option::is_none")]`. To retire a field, make it
-    /// such an `Option` in one release, and stop setting it in the next. Keep its declaration.
+    /// able to read them; see [the rules](StateMachine#rolling-upgrades).
     type Record: Serialize + DeserializeOwned + Clone + Send + Sync + 'static;
     /// A request of a client.
     type Request: Serialize + DeserializeOwned + Send + 'static;
@@ -205,10 +198,14 @@ pub trait StateMachine: Sized + Send + 'static {
 
     /// Decodes a record that this version or an earlier one has encoded.
     ///
+    /// The default calls [`decode`](Self::decode), and refuses a field that the type ignores,
+    /// unless the field is null. A node still accepts such a field if quorate 0.3 or earlier has
+    /// stored the record, or if the type that has written the field does not read it either.
+    ///
     /// # Errors
     /// If the record cannot be decoded. The node stops.
     fn decode_record(bytes: &[u8]) -> Result<Self::Record, EncodingError> {
-        Self::decode(bytes)
+        decode_strictly::<Self>(bytes)
     }
 
     /// The name of the service, which is written to its files. Nodes of another service are
@@ -275,9 +272,9 @@ impl<S: StateMachine> Propose<S> for Proposal<'_, ServiceController<S>> {
 
     fn push(&mut self, record: S::Record) -> Result<(), EarlyReturn> {
         // The other nodes apply what they read from the log, so the leader does the same.
-        let (encoded, record) = reload_record::<S>(record);
-        let encoded = self.soft_state_mut().speculative.store(encoded);
-        Proposal::push(self, LogRecord::Change(encoded))?;
+        let (Change { bytes, is_strict }, record) = reload_record::<S>(record);
+        let bytes = self.soft_state_mut().speculative.store(bytes);
+        Proposal::push(self, LogRecord::Change(Change { bytes, is_strict }))?;
         self.soft_state_mut().speculative.apply(&record);
         Ok(())
     }
@@ -299,22 +296,35 @@ impl<S: StateMachine> Propose<S> for Proposal<'_, ServiceController<S>> {
 ///
 /// # Panics
 /// If it cannot be read again. That fails the request.
-pub(crate) fn reload_record<S: StateMachine>(record: S::Record) -> (Vec<u8>, S::Record) {
+pub(crate) fn reload_record<S: StateMachine>(record: S::Record) -> (Change<Vec<u8>>, S::Record) {
     let reloaded = S::encode_record(&record).and_then(|bytes| {
         drop(record);
-        S::decode_record(&bytes).map(|record| (bytes, record))
+        let (record, is_strict) = decode_leniently::<S>(&bytes)?;
+        Ok((Change { bytes, is_strict }, record))
     });
     reloaded.unwrap_or_else(|error| panic!("a record cannot be encoded and decoded: {error}"))
+}
+
+/// An encoded record of the service.
+#[derive(Debug, Clone)]
+pub(crate) struct Change<B = Bytes> {
+    pub(crate) bytes: B,
+    /// Whether the writer has checked that its own type reads every field. Only then does an
+    /// ignored field show that the reader is another version, which would lose the field.
+    pub(crate) is_strict: bool,
 }
 
 /// A record of the log.
 #[derive(Debug, Clone)]
 pub(crate) enum LogRecord {
-    /// An encoded record of the service.
-    Change(Bytes),
+    Change(Change),
     /// A request that led to the records before it, its time on the [`ServiceClock`], and its
     /// response.
-    Completed { request: ServiceRequestId, at_ms: i64, completion: Completion },
+    Completed {
+        request: ServiceRequestId,
+        at_ms: i64,
+        completion: Completion,
+    },
 }
 
 /// The replicated state of a service and the requests that it has completed.
@@ -550,7 +560,7 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
 
     fn record_size(record: &LogRecord) -> usize {
         match record {
-            LogRecord::Change(change) => 1 + change.len(),
+            LogRecord::Change(change) => 1 + change.bytes.len(),
             // It shares the bytes of the response.
             LogRecord::Completed { .. } => 0,
         }

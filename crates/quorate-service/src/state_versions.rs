@@ -30,7 +30,7 @@ use quorate_types::{Panic, catch_panic};
 
 use crate::encoding::apply_change;
 use crate::state_dropper::StateDropper;
-use crate::state_machine::StateMachine;
+use crate::state_machine::{Change, StateMachine};
 
 /// A commit with more records is applied to a clone, so that readers wait for a few milliseconds at
 /// most.
@@ -53,7 +53,7 @@ struct BaseState<S: StateMachine> {
     /// The number of records between the snapshot and `state`.
     record_count: u64,
     /// The records from `state` to the latest version.
-    later_records: VecDeque<Bytes>,
+    later_records: VecDeque<Change>,
 }
 
 /// The reason why a version has no state.
@@ -76,7 +76,7 @@ impl<S: StateMachine> StateVersion<S> {
     }
 
     /// Adds an encoded record. It replaces the records of the later versions.
-    pub(crate) fn push(&mut self, record: Bytes) {
+    pub(crate) fn push(&mut self, record: Change) {
         let mut base = self.base.lock();
         let count = self.count_after(&base);
         base.later_records.truncate(count);
@@ -130,7 +130,7 @@ impl<S: StateMachine> StateVersion<S> {
     fn try_to_state(&self) -> Result<S::State, StateError> {
         let base = self.base.lock();
         let state = catch_panic(|| base.state.clone())?;
-        let records: Vec<Bytes> =
+        let records: Vec<Change> =
             base.later_records.range(..self.count_after(&base)).cloned().collect();
         drop(base);
 
@@ -148,7 +148,7 @@ impl<S: StateMachine> StateVersion<S> {
 
 fn apply_records<S: StateMachine>(
     state: Option<S::State>,
-    mut records: impl Iterator<Item = Bytes>,
+    mut records: impl Iterator<Item = Change>,
 ) -> Result<S::State, StateError> {
     let mut state = state.ok_or(StateError::Lost)?;
     catch_panic(move || {
@@ -250,7 +250,7 @@ mod tests {
     ) -> StateVersion<Numbers> {
         let mut later = version.clone();
         for number in numbers {
-            later.push(number.to_string().into());
+            later.push(Change { bytes: number.to_string().into(), is_strict: true });
         }
         later
     }
@@ -278,7 +278,7 @@ mod tests {
     #[test]
     fn after_an_unreadable_record_no_version_has_a_state() {
         let mut version = with_records(&StateVersion::new(Vec::new()), [1]);
-        version.push("two".into());
+        version.push(Change { bytes: "two".into(), is_strict: true });
         let error = version.commit(version.prepare_commit()).unwrap_err().to_string();
         assert!(error.starts_with("this version of Numbers cannot read the record two"), "{error}");
 

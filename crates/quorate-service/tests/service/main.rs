@@ -15,4 +15,5 @@ mod restored_tokens;
 mod simulated_ticks;
 mod simulation;
 mod tls;
+mod unknown_fields;
 mod versions;

@@ -221,6 +221,59 @@ async fn the_backups_and_directories_of_all_releases_are_restored_completely() {
     }
 }
 
+/// A later version of [`Notes`], which has dropped the field `text` and keeps only the names.
+struct Names;
+
+#[derive(Clone, Serialize, Deserialize)]
+enum NameChange {
+    Append { name: String },
+    Remove { name: String },
+}
+
+impl StateMachine for Names {
+    type State = OrdMap<String, ()>;
+    type Record = NameChange;
+    type Request = ();
+    type Response = ();
+
+    fn apply(names: &mut Self::State, change: &NameChange) {
+        match change {
+            NameChange::Append { name } => names.insert(name.clone(), ()),
+            NameChange::Remove { name } => names.remove(name),
+        };
+    }
+
+    fn snapshot(names: Self::State) -> impl Iterator<Item = NameChange> + Send + 'static {
+        names.into_iter().map(|(name, ())| NameChange::Append { name })
+    }
+
+    fn handle(&self, _: &mut Changes<'_, Self>, (): &()) -> Result<(), EarlyReturn> {
+        Ok(())
+    }
+
+    fn name() -> &'static str {
+        Notes::name()
+    }
+}
+
+/// Up to 0.3, a program could drop a field that its stored records still had.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_files_of_earlier_releases_open_although_they_have_a_retired_field() {
+    for release in ["0.1", "0.2"].map(|name| formats().join(name)) {
+        let restored = TempDir::new().unwrap();
+        restore::<Names>(release.join("backup"), NodeId(1), restored.path()).unwrap();
+        let [log, snapshot] = ["log", "snapshot"].map(|name| temporary_copy(&release.join(name)));
+        let scratch = TempDir::new().unwrap();
+        backup_from_directory::<Names>(log.path(), scratch.path().join("backup")).unwrap();
+
+        for (directory, count) in [(restored, 2), (log, 2), (snapshot, 3)] {
+            let spec = ServiceSpec::new(Names, NodeId(1), directory.path(), &peers([1]));
+            let node = spec.with_start_mode(StartMode::Standalone).start().await.unwrap();
+            assert_eq!(node.read().await.unwrap().state.len(), count);
+        }
+    }
+}
+
 /// Otherwise a service could not be rolled back.
 #[tokio::test(flavor = "multi_thread")]
 async fn this_version_writes_the_same_records_as_the_first_release() {

@@ -19,7 +19,6 @@ mod first {
     pub struct Votes;
 
     #[derive(Debug, Clone, Serialize, Deserialize)]
-    #[serde(deny_unknown_fields)]
     pub enum Change {
         Voted { name: String },
     }
@@ -73,7 +72,6 @@ mod second {
     }
 
     #[derive(Debug, Clone, Serialize, Deserialize)]
-    #[serde(deny_unknown_fields)]
     pub enum Change {
         Voted {
             name: String,
