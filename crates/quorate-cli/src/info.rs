@@ -3,10 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate::metadata::MetadataImage;
 use quorate::settings::{ControllerSettings, SecuritySettings, Settings};
 use quorate::storage::vfs::OsVfs;
 use quorate::storage::{MetaProperties, StorageError, file_names};
 use quorate::types::Offset;
+use quorate_controller::Plugins;
 use quorate_runtime::LogDirectory;
 
 use crate::output;
@@ -15,10 +17,10 @@ use crate::snapshot::read_directory;
 
 /// Show whether the directories of a controller are formatted, and for which cluster and node.
 ///
-/// Also shows problems that would prevent the controller from starting: unsupported settings, and
-/// metadata that cannot be read, for example because its metadata.version is too new. With TLS, it
-/// tries a handshake of the controller with itself. Nothing is changed. The exit code is 1 if there
-/// is a problem.
+/// Also shows problems that would prevent the controller from starting: unsupported settings, open
+/// access without consent, and metadata that cannot be read, for example because its
+/// metadata.version is too new. With TLS, it tries a handshake of the controller with itself.
+/// Nothing is changed. The exit code is 1 if there is a problem.
 #[derive(Debug, clap::Args)]
 pub struct Info {
     /// The controller's configuration (a Kafka properties file) [default: the KAFKA_* variables].
@@ -28,7 +30,7 @@ pub struct Info {
 
 impl Info {
     /// Prints the report. Returns false if there are problems.
-    pub fn run(&self) -> anyhow::Result<bool> {
+    pub fn run(&self, plugins: &Plugins) -> anyhow::Result<bool> {
         let settings = load_settings(self.config.as_deref(), &[])?;
         settings.warnings().iter().for_each(output::print_error);
         let controller = ControllerSettings::new(&settings)?;
@@ -69,7 +71,9 @@ impl Info {
             }
             Err(error) => problems.push(error.to_string()),
         }
-        problems.extend(metadata_problems(&controller.metadata_log_dir, &settings));
+        let (image, unreadable) = read_metadata(&controller.metadata_log_dir);
+        problems.extend(unreadable);
+        problems.extend(self.open_access_problem(&settings, plugins, &image));
         problems.extend(missing_id_problem(&controller));
 
         let dirs: Vec<String> = found.iter().map(|dir| dir.display().to_string()).collect();
@@ -80,6 +84,24 @@ impl Info {
         }
         print_list("Found problem:", "Found problems:", &problems);
         Ok(problems.is_empty())
+    }
+
+    fn open_access_problem(
+        &self,
+        settings: &Settings,
+        plugins: &Plugins,
+        image: &MetadataImage,
+    ) -> Option<String> {
+        // The settings take super users without a class as a sign of a program's own authorizer.
+        let has_authorizer = plugins.authorizer().is_some()
+            || settings.text_value("authorizer.class.name").is_some();
+        let checked = if has_authorizer {
+            settings.check_open_access_in(image)
+        } else {
+            load_settings(self.config.as_deref(), &["super.users=".to_owned()])
+                .and_then(|settings| settings.check_open_access_in(image))
+        };
+        checked.err().map(|error| error.to_string())
     }
 }
 
@@ -98,17 +120,14 @@ fn read_meta_properties(dir: &Path) -> Result<Option<MetaProperties>, String> {
     }
 }
 
-/// The problems that prevent the controller from starting with the metadata in a directory.
-fn metadata_problems(dir: &Path, settings: &Settings) -> Vec<String> {
+/// The metadata in a directory, and the problems that prevent the controller from loading it.
+fn read_metadata(dir: &Path) -> (MetadataImage, Vec<String>) {
     if !dir.join(file_names::METADATA_PARTITION_DIR).is_dir() {
-        return Vec::new();
+        return Default::default();
     }
     match read_directory(dir, Offset(i64::MAX)) {
-        Ok(found) => {
-            let open = settings.check_open_access_in(&found.image).err();
-            found.problems.into_iter().chain(open.map(|error| error.to_string())).collect()
-        }
-        Err(error) => vec![error.to_string()],
+        Ok(found) => (found.image, found.problems),
+        Err(error) => (MetadataImage::default(), vec![error.to_string()]),
     }
 }
 

@@ -104,8 +104,8 @@ fn disable_huge_pages() {
     let _ = nix::sys::prctl::set_thp_disable(true);
 }
 
-/// Runs the binary with the arguments of this process. The subcommand `start` uses the plugins, and
-/// `rebalance` and `brokers drain` plan with the rules of their placer.
+/// Runs the binary with the arguments of this process. The subcommands `start` and `info` use the
+/// plugins, and `rebalance` and `brokers drain` plan with the rules of their placer.
 ///
 /// Returns the exit code: 0 for success, 1 for failure. Wrong usage ends the process with 2.
 ///
@@ -118,7 +118,7 @@ pub fn run(plugins: Plugins) -> ExitCode {
     let args = Args::parse();
     let done = match args.command {
         Command::Format(format) => format.run(),
-        Command::Info(info) => info.run(),
+        Command::Info(info) => info.run(&plugins),
         Command::Start(start) => start.run(plugins),
         Command::Health(health) => health.run(),
         Command::Quorum(quorum) => quorum.run(),

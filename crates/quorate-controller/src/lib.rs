@@ -192,7 +192,7 @@ pub mod __private {
     pub use crate::quorum_controller::error_responses::{
         error_response, no_authorizer_error, response_if_empty,
     };
-    pub use crate::quorum_controller::{for_full_node, with_bootstrap_refusal, with_log_reader};
+    pub use crate::quorum_controller::{for_full_node, with_log_reader};
     pub use crate::replication::election_reasons::{
         MissingLeader, explain_missing_leader, unreadable_brokers,
     };

@@ -41,6 +41,11 @@ impl ReplayFilter {
         let start = std::mem::replace(&mut self.published_end, end);
         self.replay_end.is_some_and(|replay_end| start >= replay_end)
     }
+
+    /// Whether everything is published that was committed when this node first heard of a leader.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.replay_end.is_some_and(|replay_end| self.published_end >= replay_end)
+    }
 }
 
 /// The changes of a delta.

@@ -6,11 +6,9 @@
 //!
 //! | Level | Written by | Adds |
 //! |---|---|---|
-//! | 1 | 0.2 | three replicas, a minimum ISR of 2, and no open controller without a consent |
-//! | 2 | 0.3 | no open broker and no anonymous administrator without a consent |
+//! | 1 | 0.2 | three replicas and a minimum ISR of 2 |
+//! | 2 | 0.3 | nothing here; after a rollback, 0.3 keeps strangers out only from this level on |
 //! | 3 | 0.4 | [`Features::VERSION`](crate::Features::VERSION) is finalized without an operator |
-//!
-//! Version 0.2 takes any value for level 1, so it can run in a cluster of a later level.
 //!
 //! The marker is a configuration, because every version of Kafka can read that record. Its resource
 //! is a broker with a negative id. So no node applies it, no tool lists it among the cluster's
@@ -31,8 +29,8 @@ impl MetadataImage {
         self.safe_defaults_level() > 0
     }
 
-    /// Which safer defaults this cluster was created with: 1 by quorate 0.2, 2 by quorate 0.3, and
-    /// 0 if it has Kafka's defaults. The level never changes.
+    /// Which release has created this cluster: 1 for quorate 0.2, 2 for 0.3, 3 for 0.4, and 0 if
+    /// the cluster has Kafka's defaults. The level never changes.
     pub fn safe_defaults_level(&self) -> u8 {
         let marker = self.configs().get(&ConfigResource::new(ConfigKind::BROKER, RESOURCE), KEY);
         marker.map_or(0, |level| level.parse().unwrap_or(1))

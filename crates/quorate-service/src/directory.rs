@@ -12,9 +12,9 @@
 //! `POINT` is the [`RestorePoint`]: the end of the backup, or the raised start of the deployment.
 //! Versions before 0.3 write none, and their restores raise nothing.
 //!
-//! A deployment that has begun empty with 0.2 or later is [closed](crate::open_access), and has
-//! `~closed` behind `RANDOM`. A restore inherits that mark, behind `restored`. Version 0.1 passes
-//! the mark on as a part of the id or of the checksum.
+//! A deployment that has begun empty with 0.2 or later has `~closed` behind `RANDOM`. A restore
+//! inherits that mark, behind `restored`. The mark matters only after a rollback: version 0.3
+//! admits strangers to a deployment without it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -115,7 +115,7 @@ pub(crate) fn restored_id<S: StateMachine>(
 }
 
 /// Whether a `cluster.id` has the mark of a closed deployment.
-pub(crate) fn is_closed(cluster_id: &str) -> bool {
+fn is_closed(cluster_id: &str) -> bool {
     let (_, deployment) = cluster_id.rsplit_once('.').unwrap_or_default();
     deployment.split('~').any(|part| part == CLOSED)
 }

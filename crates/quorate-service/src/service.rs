@@ -18,7 +18,7 @@ use crate::client::{Client, RequestError};
 use crate::completed_requests::ServiceRequestId;
 use crate::leadership::Leadership;
 use crate::listeners;
-use crate::open_access::AccessGuard;
+use crate::open_access::check_listener;
 use crate::state_machine::{FullVersion, StateMachine};
 
 /// How long a read waits until this node has the records that it must contain, unless they are
@@ -80,7 +80,7 @@ pub struct RunningService<S: StateMachine> {
     pub(crate) leadership: Leadership,
     /// For connections of clients.
     pub(crate) client_listener_tls: Option<ServerTls>,
-    pub(crate) access: AccessGuard,
+    pub(crate) has_open_access: bool,
     #[cfg(feature = "http")]
     pub(crate) _http: Option<quorate_runtime::http::HttpServer>,
 }
@@ -207,7 +207,11 @@ impl<S: StateMachine> RunningService<S> {
     /// or [open access](crate::ServiceSpec::with_open_access).
     pub fn listen(&self, address: &str) -> io::Result<()> {
         let socket = listeners::bind(address)?;
-        self.access.add_listener(socket.local_addr()?, self.client_listener_tls.as_ref())?;
+        check_listener(
+            socket.local_addr()?,
+            self.client_listener_tls.as_ref(),
+            self.has_open_access,
+        )?;
         self.node.listen(ListenerSocket {
             tls: self.client_listener_tls.clone(),
             ..ListenerSocket::plaintext("CLIENTS", socket)

@@ -3,12 +3,11 @@
 use quorate_node::bootstrap::{
     BootstrapNode, ClusterBootstrap, Discovery, DiscoveryNode, Handover, MemberConfig, NodeStatus,
 };
-use quorate_node::io::{NodeFailure, Now};
+use quorate_node::io::Now;
 use quorate_node::metrics::NodeMetrics;
 use quorate_raft::{PersistentState, PersistentStateError};
 
 use crate::member::{NodeConfig, ServiceMember, api_versions_response};
-use crate::open_access::AccessGuard;
 use crate::state_machine::StateMachine;
 
 /// A node that runs, or that does not know its deployment yet.
@@ -20,7 +19,6 @@ pub(crate) struct ServiceParts<S: StateMachine> {
     pub(crate) state: PersistentState,
     /// Whether empty nodes are told about the deployment, so that they join it.
     pub(crate) can_be_joined: bool,
-    pub(crate) access: AccessGuard,
 }
 
 impl<S: StateMachine> ServiceParts<S> {
@@ -38,11 +36,6 @@ impl<S: StateMachine> ServiceParts<S> {
 impl<S: StateMachine> MemberConfig for ServiceParts<S> {
     type Member = ServiceMember<S>;
 
-    fn check_cluster(&self, cluster_id: &str) -> Result<(), NodeFailure> {
-        let entered = self.access.enter_deployment(cluster_id);
-        entered.map_err(|error| NodeFailure::InvalidConfig(error.to_string()))
-    }
-
     fn into_member(
         self,
         bootstrap: &ClusterBootstrap,
@@ -50,7 +43,7 @@ impl<S: StateMachine> MemberConfig for ServiceParts<S> {
         handover: Handover,
         now: Now,
     ) -> Result<ServiceMember<S>, PersistentStateError> {
-        let ServiceParts { mut config, mut state, can_be_joined, .. } = self;
+        let ServiceParts { mut config, mut state, can_be_joined } = self;
         config.quorum.cluster_id.clone_from(&bootstrap.cluster_id);
         bootstrap.move_restored_state(status.key(), &mut state);
         bootstrap.add_initial_voters(status.key(), &config.quorum.listener, &mut state);

@@ -26,7 +26,7 @@ use crate::client::{Client, MAX_IN_FLIGHT_REQUESTS, connection_config};
 use crate::directory::{new_cluster_id, node_directory};
 use crate::leadership::Leadership;
 use crate::member::NodeConfig;
-use crate::open_access::AccessGuard;
+use crate::open_access::check_listener;
 use crate::peers::{self, PEER_LISTENER_NAME, Peers};
 use crate::service::{CommittedVersion, ConnectionSecurity, RunningService};
 use crate::service_node::ServiceParts;
@@ -50,7 +50,7 @@ pub struct ServiceSpec<S> {
     #[cfg(feature = "http")]
     http_address: Option<String>,
     security: ConnectionSecurity,
-    access: AccessGuard,
+    has_open_access: bool,
 }
 
 impl<S: StateMachine> ServiceSpec<S> {
@@ -72,7 +72,7 @@ impl<S: StateMachine> ServiceSpec<S> {
             #[cfg(feature = "http")]
             http_address: None,
             security: ConnectionSecurity::plaintext(),
-            access: AccessGuard::default(),
+            has_open_access: false,
         }
     }
 
@@ -113,11 +113,9 @@ impl<S: StateMachine> ServiceSpec<S> {
     /// Lets the node listen beyond loopback without requiring certificates. Anybody who can connect
     /// can then read and change the service, so only trusted machines may reach its ports.
     ///
-    /// Without this call such a node stops, unless its deployment was created by quorate 0.1. That
-    /// exception also holds on a replaced disk, and after a restore.
+    /// Without this call such a node fails to start.
     pub fn with_open_access(self) -> ServiceSpec<S> {
-        self.access.allow_open_access();
-        self
+        ServiceSpec { has_open_access: true, ..self }
     }
 
     /// Starts the node on the current tokio runtime. The call returns without waiting for the other
@@ -132,8 +130,7 @@ impl<S: StateMachine> ServiceSpec<S> {
     /// # Errors
     /// If the peers do not contain this node, if the directory does not fit
     /// ([`DirectoryError`](crate::DirectoryError)), or if files, sockets or threads cannot be used.
-    /// A node beyond loopback that has neither TLS nor [open access](Self::with_open_access) fails
-    /// here, or stops once it knows its deployment.
+    /// A node beyond loopback needs TLS or [open access](Self::with_open_access).
     ///
     /// # Panics
     /// Outside of a tokio runtime.
@@ -157,7 +154,8 @@ impl<S: StateMachine> ServiceSpec<S> {
         #[cfg(feature = "http")]
         let http = self.http_address.as_deref().map(start_http_server).transpose()?;
         let security = self.security;
-        self.access.add_listener(socket.local_addr()?, security.peer_listener_tls.as_ref())?;
+        let tls = security.peer_listener_tls.as_ref();
+        check_listener(socket.local_addr()?, tls, self.has_open_access)?;
         let mut client_config = connection_config(&security.client_security);
         client_config.socket_address = Some(listeners::local_address(&socket)?);
 
@@ -166,9 +164,6 @@ impl<S: StateMachine> ServiceSpec<S> {
         let directory = node_directory::<S>(Arc::new(OsVfs), path, id, &self.peers, mode)?;
         let cluster_id = |status: &_| new_cluster_id::<S>(&mut rng, status, clock);
         let (files, discovery) = directory.open(LogConfig::default(), cluster_id, clock.now())?;
-        if let Some(bootstrap) = discovery.status().bootstrap() {
-            self.access.enter_deployment(&bootstrap.cluster_id)?;
-        }
         let state = startup::initial_raft_state(&files.recovered_state, None, true)?;
 
         let (publisher, committed) = watch::channel(CommittedVersion::empty());
@@ -183,7 +178,7 @@ impl<S: StateMachine> ServiceSpec<S> {
             on_handled: None,
         };
         let can_be_joined = mode != StartMode::Standalone;
-        let node = ServiceParts { config, state, can_be_joined, access: self.access.clone() }
+        let node = ServiceParts { config, state, can_be_joined }
             .into_node(discovery, clock.now())
             .map_err(|error| StartError::from_raft_error(path, error))?;
 
@@ -213,7 +208,7 @@ impl<S: StateMachine> ServiceSpec<S> {
             committed_state: committed,
             leadership: Leadership(leadership),
             client_listener_tls: security.client_listener_tls,
-            access: self.access,
+            has_open_access: self.has_open_access,
             #[cfg(feature = "http")]
             _http: http,
         })

@@ -119,8 +119,7 @@ impl Format {
             bail!(UNSET_LOG_DIRS);
         }
 
-        // Other directories may replace a disk in an older cluster, which may stay open.
-        if voters.is_some() && unformatted.contains(&&*node.metadata_log_dir) {
+        if unformatted.contains(&&*node.metadata_log_dir) {
             settings.check_open_access()?;
         }
 

@@ -326,14 +326,39 @@ fn scram_between_the_controllers_of_an_existing_quorum_is_a_problem() {
 }
 
 #[test]
-fn an_open_listener_is_refused_only_for_a_new_quorum() {
+fn info_names_an_open_listener_although_the_directory_has_no_metadata() {
+    let open = format!("{DYNAMIC_QUORUM}\nlisteners=CONTROLLER://:29091");
+    let authorizer =
+        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+    let everyone = format!(
+        "{authorizer}\nallow.everyone.if.no.acl.found=true\nlistener.security.protocol.map=CONTROLLER:SSL"
+    );
+    for (setting, is_refused) in [
+        ("", true),
+        ("quorate.open.access=true", false),
+        (authorizer, false),
+        // The binary has no authorizer of its own that could use the super users.
+        ("super.users=User:admin", true),
+        (&everyone, true),
+        (&format!("{everyone}\nssl.client.auth=requested"), true),
+        (&format!("{everyone}\nlistener.name.controller.ssl.client.auth=required"), false),
+    ] {
+        let directory = directory_with_config(&format!("{open}\n{setting}"));
+        let output = run_quorate(directory.path(), &["info", "--config", "c.properties"]);
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(text.contains("quorate.open.access=true"), is_refused, "{setting}: {text}");
+    }
+}
+
+#[test]
+fn an_open_listener_is_refused_without_the_consent() {
     let open = format!("{DYNAMIC_QUORUM}\nlisteners=CONTROLLER://:29091");
     let authorizer =
         "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
     for (setting, options, is_refused) in [
         ("", &["--standalone"][..], true),
         ("", &["--initial-controllers", VOTERS], true),
-        ("", &["--no-initial-controllers"], false),
+        ("", &["--no-initial-controllers"], true),
         ("quorate.open.access=true", &["--standalone"], false),
         (authorizer, &["--standalone"], false),
         ("super.users=User:admin", &["--standalone"], false),
@@ -349,7 +374,8 @@ fn an_open_listener_is_refused_only_for_a_new_quorum() {
             (!is_refused, !is_refused)
         );
 
-        // The start script of an existing cluster keeps working.
+        // Without the setting, a start script still gets past `format`, and `info` predicts that
+        // the start fails.
         if !is_refused {
             let file = directory.path().join("c.properties");
             fs::write(&file, fs::read_to_string(&file).unwrap().replace(setting, "")).unwrap();
@@ -357,9 +383,9 @@ fn an_open_listener_is_refused_only_for_a_new_quorum() {
                 run_format(directory.path(), &["--standalone", "--ignore-formatted"]).0,
                 Some(0)
             );
-            assert!(
-                run_quorate(directory.path(), &["info", "-c", "c.properties"]).status.success()
-            );
+            let info = run_quorate(directory.path(), &["info", "-c", "c.properties"]);
+            assert_eq!(info.status.code(), Some(1));
+            assert!(String::from_utf8(info.stdout).unwrap().contains("quorate.open.access=true"));
         }
     }
 }

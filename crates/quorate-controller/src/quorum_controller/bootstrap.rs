@@ -61,11 +61,6 @@ pub(crate) fn push_bootstrap_records(
     for record in bootstrap {
         proposal.push(record.clone())?;
     }
-    if let Some((refused_level, reason)) = &controller.bootstrap_refusal
-        && proposal.state().safe_defaults_level() >= *refused_level
-    {
-        return Err(proposal.abandon(reason));
-    }
 
     if config.bootstrap_records.is_none() && config.supports_tables() {
         features::push_first_level(config, proposal, Features::TABLES)?;

@@ -110,8 +110,6 @@ pub struct QuorumController {
     pub(crate) running_plans: Arc<()>,
     min_isr_warning: Once,
     log_reader: Option<LogReader>,
-    /// From which level of safe defaults this controller must not create a cluster, and why.
-    bootstrap_refusal: Option<(u8, String)>,
     is_full_node: bool,
 }
 
@@ -132,16 +130,6 @@ pub fn for_full_node(mut controller: QuorumController) -> QuorumController {
         ));
     }
     QuorumController { is_full_node: true, ..controller }
-}
-
-/// Makes a controller fail with this reason instead of creating a cluster whose safe defaults have
-/// this level or a higher one.
-pub fn with_bootstrap_refusal(
-    controller: QuorumController,
-    level: u8,
-    reason: String,
-) -> QuorumController {
-    QuorumController { bootstrap_refusal: Some((level, reason)), ..controller }
 }
 
 /// Lets the elections of a controller compare the logs of stock brokers.
@@ -172,7 +160,6 @@ impl QuorumController {
             running_plans,
             min_isr_warning: Once::new(),
             log_reader: None,
-            bootstrap_refusal: None,
             is_full_node: false,
         }
     }
@@ -184,12 +171,7 @@ impl QuorumController {
     pub fn with_clock(self, clock: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
         let timed =
             QuorumController::from_parts(self.cluster_id, self.config, Some(Arc::new(clock)));
-        QuorumController {
-            log_reader: self.log_reader,
-            bootstrap_refusal: self.bootstrap_refusal,
-            is_full_node: self.is_full_node,
-            ..timed
-        }
+        QuorumController { log_reader: self.log_reader, is_full_node: self.is_full_node, ..timed }
     }
 
     /// The [measured](Self::with_clock) times of the plugins that have run, by name: `placer`,
@@ -584,11 +566,7 @@ impl Clone for QuorumController {
         let clock = self.timer.clock.clone();
         let clone =
             QuorumController::from_parts(self.cluster_id.clone(), self.config.clone(), clock);
-        QuorumController {
-            log_reader: self.log_reader.clone(),
-            bootstrap_refusal: self.bootstrap_refusal.clone(),
-            ..clone
-        }
+        QuorumController { log_reader: self.log_reader.clone(), ..clone }
     }
 }
 

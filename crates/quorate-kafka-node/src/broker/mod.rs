@@ -28,7 +28,7 @@ use quorate_metadata::{Features, PartitionId};
 use quorate_node::connection_pool::ConnIdAllocator;
 use quorate_node::disk::DiskJob;
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{Node, NodeFailure, NodeInput, NodeOutput, Now};
+use quorate_node::io::{Node, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::EventLoopMetrics;
 use quorate_node::quorum::{KRAFT_VERSIONS, Quorum, QuorumConfig};
 use quorate_raft::{PersistentState, PersistentStateError};
@@ -37,7 +37,6 @@ use quorate_types::{ErrorCode, MonoTime, Rng};
 use self::forwarder::{OutboundChannel, RequestForwarder, RequestOrigin};
 use self::requests::BrokerClients;
 use self::session_timing::{fit_to_heartbeat_interval, heartbeat_timeout};
-use crate::controller::AccessGuard;
 use crate::events::KafkaEvent;
 use crate::metrics::KafkaMetrics;
 use crate::observer::ObserverNode;
@@ -62,8 +61,6 @@ pub struct BrokerNode {
     broker: Broker,
     clients: BrokerClients,
     forwarder: RequestForwarder,
-    /// Set while the broker has open listeners, and does not know whether its cluster allows them.
-    access_guard: Option<AccessGuard>,
     registration_error: Option<ErrorCode>,
     is_stopping: bool,
     has_shutdown_timed_out: bool,
@@ -158,19 +155,12 @@ impl BrokerNode {
             broker,
             clients,
             forwarder,
-            access_guard: None,
             registration_error: None,
             is_stopping: false,
             has_shutdown_timed_out: false,
             events: VecDeque::new(),
             outputs: VecDeque::new(),
         })
-    }
-
-    /// Stops the broker if its cluster does not allow the [open listeners](AccessGuard). Call it
-    /// before the first round.
-    pub fn set_access_guard(&mut self, guard: AccessGuard) {
-        self.access_guard = guard.refusal().is_some().then_some(guard);
     }
 
     /// See [`Broker::restore_known_topics`]. Call it before the first round.
@@ -257,13 +247,6 @@ impl BrokerNode {
         while let Some(event) = self.observer.poll_event() {
             any = true;
             if let KafkaEvent::Published(new) = &event {
-                let guard = self.access_guard.as_ref();
-                if let Some(refusal) = guard.and_then(|guard| guard.refusal_in(&new.image)) {
-                    self.observer.stop_node(Some(NodeFailure::InvalidConfig(refusal)));
-                    continue;
-                }
-                self.access_guard = None;
-
                 if let Some(point) = self.observer.quorum().recoveries().last() {
                     self.broker.set_last_recovery(point.start.offset);
                 }
@@ -371,9 +354,7 @@ impl BrokerNode {
 
     /// Sends due requests and processes finished ones. Returns whether there were any.
     fn run_forwarder(&mut self, now: Now) -> bool {
-        // A broker that may have to stop must leave no registration behind.
-        let leader = self.quorum().leader_address().filter(|_| self.access_guard.is_none());
-        let controller = leader.map(|(_, address)| address);
+        let controller = self.quorum().leader_address().map(|(_, address)| address);
         if let Some(address) = &controller
             && self.forwarder.on_leader_known(now.mono, self.quorum().raft().epoch(), address)
         {

@@ -66,7 +66,6 @@ type CertificateSource = Box<dyn Fn() -> CertificateStatus + Send>;
 #[derive(Default)]
 pub(super) struct HealthChecks {
     pub(super) certificates: Option<CertificateSource>,
-    pub(super) open_access_note: Option<String>,
     /// In the order of their arrival.
     pending: Vec<HealthCheck>,
     confirmed_read: ReadId,
@@ -215,13 +214,11 @@ impl HealthChecks {
             && let HealthCheck { to, request, context, stage: Stage::Scanning(scan) } =
                 self.pending.remove(oldest)
         {
-            let mut report = HealthReport {
+            let report = HealthReport {
                 metadata_end: scan.end.0,
                 metadata: node.finish_scan(now, *scan, &request, &context),
                 ..node.health_report(now, &request, &context, self.certificate_status())
             };
-            let open = self.open_access_note.iter().filter(|_| request.without().is_none());
-            report.metadata.notes.extend(open.cloned());
             node.send_health_report(now, &to, &report);
         }
     }

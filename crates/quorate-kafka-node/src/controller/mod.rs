@@ -219,8 +219,8 @@ impl ControllerNode {
 
     /// Keeps [strangers](AccessGuard) out. Call it before the first round.
     pub fn set_access_guard(&mut self, guard: AccessGuard) {
-        self.replica.quorum.pause_joining(guard.refusal().is_some());
-        self.health_checks.open_access_note = guard.note();
+        // A new voter that then stops could leave the quorum without a majority.
+        self.replica.quorum.pause_joining(true);
         self.clients.access_guard = Some(guard);
     }
 
@@ -276,6 +276,12 @@ impl ControllerNode {
         self.published
             .replay
             .on_leader_high_watermark(self.replica.quorum.raft().leader_high_watermark());
+
+        // An image from the disk can turn out to be current, and then no other image follows.
+        if let Err(failure) = self.check_registered_brokers(None) {
+            self.stop_with_fault(failure);
+        }
+
         while let Some(event) = self.replica.poll() {
             match event {
                 ReplicaEvent::PeerResponse { token, response } => {
@@ -407,6 +413,28 @@ impl ControllerNode {
         }
     }
 
+    /// Applies the [guard](AccessGuard) to the registered brokers once, when the controller has
+    /// caught up. `new_image` is about to replace the published image.
+    fn check_registered_brokers(
+        &mut self,
+        new_image: Option<&MetadataImage>,
+    ) -> Result<(), NodeFailure> {
+        let Some(guard) = &mut self.clients.access_guard else { return Ok(()) };
+        let image = new_image.unwrap_or(&self.published.image);
+        let is_current =
+            self.published.replay.has_caught_up() && image.features().has_metadata_version();
+        if guard.has_checked_brokers || !is_current || self.is_stopping {
+            return Ok(());
+        }
+
+        if let Some(refusal) = guard.refusal_in(image) {
+            return Err(NodeFailure::InvalidConfig(refusal));
+        }
+        guard.has_checked_brokers = true;
+        self.replica.quorum.pause_joining(false);
+        Ok(())
+    }
+
     /// Publishes the stable metadata.
     fn publish_image(&mut self, now: Now, image: MetadataImage, end: Offset) {
         let is_new = self.published.replay.on_published(end);
@@ -415,11 +443,8 @@ impl ControllerNode {
             return;
         }
 
-        if let Some(guard) = &self.clients.access_guard {
-            if let Some(refusal) = guard.refusal_in(&image) {
-                return self.stop_with_fault(NodeFailure::InvalidConfig(refusal));
-            }
-            self.replica.quorum.pause_joining(false);
+        if let Err(failure) = self.check_registered_brokers(Some(&image)) {
+            return self.stop_with_fault(failure);
         }
 
         let delta = self.published.publish(now.mono, image, end);

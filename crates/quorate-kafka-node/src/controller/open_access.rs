@@ -1,21 +1,22 @@
-//! Keeps a cluster with safe defaults closed to strangers.
+//! Keeps a cluster closed to strangers.
 //!
 //! Without an authorizer, everybody who can connect is a super user. The same holds on a listener
 //! without authentication if the authorizer admits anonymous clients. Beyond loopback, both need
-//! the operator's explicit consent. The rules belong to the cluster and not to the directory, so
-//! that an older cluster survives a replaced disk. Each rule applies from a level of the marker of
-//! safe defaults:
+//! the operator's explicit consent:
 //!
-//! | Beyond loopback is | Effect | Without an authorizer | With anonymous clients |
-//! |---|---|---|---|
-//! | a controller's listener | The controller stops. | 1 | 2 |
-//! | the client of a forwarded request | The controller refuses the request. | 1 | 2 |
-//! | a broker's new advertised listener | The controller refuses the registration. | 2 | 2 |
-//! | a library broker's listener | The broker stops before it registers. | 2 | 2 |
+//! | Beyond loopback is | Effect without the consent |
+//! |---|---|
+//! | a listener of a controller or of a library broker | That node does not start. |
+//! | the client of a forwarded request | The controller refuses the request. |
+//! | a broker's new advertised listener | The controller refuses the registration. |
+//! | an advertised listener of a registered broker | The controller does not start. |
 //!
-//! A controller stops instead of writing the marker, or when it replays the marker. It joins the
-//! voters only after it has replayed the cluster's first records. Below the level it runs, and
-//! `health` has a note.
+//! The last rule makes a forgotten consent stop one controller of a rolling upgrade. Otherwise the
+//! mistake would show only after a failover, when it cuts off the brokers and their clients.
+//!
+//! A controller's disk can be empty or stale, so the controller applies that rule when it has first
+//! caught up with a leader, and joins the voters only afterwards. It never applies the rule again,
+//! or whoever reaches a leader with the consent could stop it with a registration.
 //!
 //! A stock broker can listen on all interfaces and advertise `localhost`. The controller then sees
 //! only the forwarded requests, and cannot protect the records on that broker.
@@ -50,11 +51,11 @@ use std::fmt::Display;
 
 use quorate_controller::__private::new_listeners;
 use quorate_controller::{ApiError, RequestContext};
-use quorate_metadata::MetadataImage;
 use quorate_metadata::authorizer::{AuthorizerConfig, Principal};
+use quorate_metadata::{BrokerRegistration, MetadataImage};
 use quorate_node::io::Address;
 use quorate_protocol::messages::Request;
-use quorate_types::{ErrorCode, SecurityProtocol};
+use quorate_types::{ErrorCode, NodeId, SecurityProtocol};
 
 use super::authorization::Denial;
 
@@ -67,6 +68,8 @@ pub struct AccessGuard {
     anonymous_setting: Option<&'static str>,
     /// The names and addresses of the node's listeners that admit strangers.
     open_listeners: Vec<String>,
+    /// Whether the controller has caught up, and has found no open broker.
+    pub(super) has_checked_brokers: bool,
 }
 
 impl AccessGuard {
@@ -82,7 +85,12 @@ impl AccessGuard {
             }
             Some(_) => return None,
         };
-        Some(AccessGuard { is_broker: false, anonymous_setting, open_listeners: Vec::new() })
+        Some(AccessGuard {
+            is_broker: false,
+            anonymous_setting,
+            open_listeners: Vec::new(),
+            has_checked_brokers: false,
+        })
     }
 
     /// The same for a broker.
@@ -97,21 +105,25 @@ impl AccessGuard {
         }
     }
 
-    /// The level of safe defaults from which the node must not run with open listeners.
-    pub fn level(&self) -> u8 {
-        if self.is_broker || self.anonymous_setting.is_some() { 2 } else { 1 }
-    }
-
-    /// Why the node must not run from that [level](Self::level) on; `None` if it has no open
-    /// listener.
+    /// Why the node must not start; `None` if it has no open listener.
     pub fn refusal(&self) -> Option<String> {
         let listeners = self.open_listeners.join(" and ");
         (!listeners.is_empty()).then(|| self.explain(&format!("anybody who reaches {listeners}")))
     }
 
-    /// Why the node must not run in this cluster.
+    /// Why a controller must not start in the cluster with this metadata.
     pub fn refusal_in(&self, image: &MetadataImage) -> Option<String> {
-        (image.safe_defaults_level() >= self.level()).then(|| self.refusal())?
+        // A fenced broker counts too, because all brokers are fenced after a planned shutdown.
+        let open_broker = |broker: &BrokerRegistration| {
+            let reason = broker.endpoints.iter().find_map(|listener| {
+                self.broker_refusal(broker.id, &listener.host, listener.security_protocol)
+            })?;
+            Some(format!(
+                "{reason}; if that broker is gone or has other listeners now, you need open access \
+                 only until you have unregistered or restarted it"
+            ))
+        };
+        self.refusal().or_else(|| image.brokers().find_map(open_broker))
     }
 
     /// Refuses the requests through which a broker would bring strangers in.
@@ -121,46 +133,41 @@ impl AccessGuard {
         context: &RequestContext,
         image: &MetadataImage,
     ) -> Result<(), Denial> {
-        let is_remote = |host: &str| !Address::new(host, 0).is_loopback();
-        let (level, code, stranger) = match request {
-            _ if context.is_forwarded => {
-                let is_authenticated = context.principal != Principal::anonymous();
-                if !is_remote(&context.host) || !self.admits(is_authenticated) {
-                    return Ok(());
-                }
+        let is_authenticated = context.principal != Principal::anonymous();
+        let (code, reason) = match request {
+            _ if context.is_forwarded && self.admits_at(&context.host, is_authenticated) => {
                 let stranger = format!("the client at {}", context.host);
-                (self.level(), ErrorCode::ClusterAuthorizationFailed, stranger)
+                (ErrorCode::ClusterAuthorizationFailed, self.explain(&stranger))
             }
             Request::BrokerRegistration(registration) => {
-                // A registration does not say whether an SSL listener requires a certificate.
-                let open = new_listeners(image, registration).find(|listener| {
-                    let has_sasl = SecurityProtocol(listener.security_protocol).has_sasl();
-                    is_remote(&listener.host) && self.admits(has_sasl)
+                // A running broker keeps a listener that another leader has accepted.
+                let refusal = new_listeners(image, registration).find_map(|listener| {
+                    let protocol = SecurityProtocol(listener.security_protocol);
+                    self.broker_refusal(NodeId(registration.broker_id), &listener.host, protocol)
                 });
-                let Some(listener) = open else { return Ok(()) };
-                let (id, host) = (registration.broker_id, &listener.host);
-                let stranger = format!("anybody who reaches broker {id} at {host:.255}");
-                (2, ErrorCode::PolicyViolation, stranger)
+                let Some(reason) = refusal else { return Ok(()) };
+                (ErrorCode::PolicyViolation, reason)
             }
             _ => return Ok(()),
         };
 
-        // The request could wait in the queue until the marker is written. A broker retries after
-        // this error.
-        if !image.features().has_metadata_version() {
+        // This controller may be about to stop. After this error, a broker tries another one.
+        if !self.has_checked_brokers {
             let reason = "only loopback is served until the metadata is loaded".to_owned();
             return Err(Denial { error: ErrorCode::NotController.into(), reason });
         }
-        if image.safe_defaults_level() < level {
-            return Ok(());
-        }
-        let reason = self.explain(&stranger);
         Err(Denial { error: ApiError::new(code, &reason), reason })
     }
 
-    /// The note of `health` in a cluster below the level.
-    pub(super) fn note(&self) -> Option<String> {
-        Some(format!("The cluster is open: {}.", self.refusal()?))
+    /// Why a broker must not advertise a listener at this host.
+    fn broker_refusal(&self, id: NodeId, host: &str, protocol: SecurityProtocol) -> Option<String> {
+        // A registration does not say whether an SSL listener requires a certificate.
+        self.admits_at(host, protocol.has_sasl())
+            .then(|| self.explain(&format!("anybody who reaches broker {id} at {host:.255}")))
+    }
+
+    fn admits_at(&self, host: &str, is_authenticated: bool) -> bool {
+        !Address::new(host, 0).is_loopback() && self.admits(is_authenticated)
     }
 
     fn admits(&self, is_authenticated: bool) -> bool {

@@ -15,14 +15,6 @@ pub trait MemberConfig {
     /// The member.
     type Member: Node;
 
-    /// Checks the cluster that the discovery has found, before the node takes part in it.
-    ///
-    /// # Errors
-    /// The reason why the node stops.
-    fn check_cluster(&self, _cluster_id: &str) -> Result<(), NodeFailure> {
-        Ok(())
-    }
-
     /// Creates the member. `bootstrap` is the bootstrap in `status`.
     ///
     /// # Errors
@@ -95,10 +87,6 @@ impl<C: MemberConfig> BootstrapNode<C> {
         let Some(config) = config.take() else {
             return;
         };
-
-        if let Err(failure) = config.check_cluster(&bootstrap.cluster_id) {
-            return discovery.stop(Some(failure));
-        }
 
         let status = discovery.status().clone();
         let handover = discovery.hand_over(now.mono);

@@ -139,8 +139,7 @@ impl<S: StateMachine> SimulatedCluster for ServiceCluster<'_, S> {
         };
         let discovery =
             Discovery::new(status, BootstrapPermission::Granted { cluster_id }, now.mono);
-        Ok(ServiceParts { config, state, can_be_joined: true, access: Default::default() }
-            .into_node(discovery, now)?)
+        Ok(ServiceParts { config, state, can_be_joined: true }.into_node(discovery, now)?)
     }
 
     fn on_event(simulation: &mut Simulation<Self>, id: NodeId, event: NodeEvent) -> CheckResult {

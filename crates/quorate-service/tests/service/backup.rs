@@ -90,7 +90,9 @@ async fn a_service_is_restored_from_the_only_node_that_is_left() {
     let addresses = peers(1..=3);
     let nodes = start_all(&new, &addresses).await;
     assert_eq!(read_words(&nodes[0]).await, ["first", "second"]);
-    // The restored service inherits the mark that closes it to strangers.
+    // Version 0.3 needs the inherited mark to keep strangers out after a rollback.
+    let meta = fs::read_to_string(new.path().join("1/meta.properties")).unwrap();
+    assert!(meta.contains("~closed~"), "{meta}");
     let refused = nodes[0].listen("0.0.0.0:0").unwrap_err();
     assert!(refused.to_string().contains("with_open_access"), "{refused}");
     // A retried request changes nothing, and offsets continue.

@@ -139,6 +139,28 @@ fn temporary_copy(directory: &Path) -> TempDir {
     copy
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deployment_of_any_release_listens_beyond_loopback_only_with_the_consent() {
+    for release in releases() {
+        let copy = temporary_copy(&release.join("log"));
+        let spec = || {
+            ServiceSpec::new(Notes, NodeId(1), copy.path(), &peers([1]))
+                .with_start_mode(StartMode::Standalone)
+        };
+
+        let refused = spec().with_bind_address("0.0.0.0:0").start().await.err();
+        assert!(refused.expect("the start fails").to_string().contains("with_open_access"));
+
+        let node = spec().start().await.unwrap();
+        assert!(node.listen("0.0.0.0:0").unwrap_err().to_string().contains("with_open_access"));
+        node.shutdown().await.unwrap();
+
+        let node = spec().with_open_access().start().await.unwrap();
+        node.listen("0.0.0.0:0").unwrap();
+        assert_complete(&node, BACKED_UP_REQUESTS).await;
+    }
+}
+
 /// Writes `log`, `backup` and `snapshot` into a directory.
 async fn write_files(target: &Path) {
     let log = TempDir::new().unwrap();

@@ -71,6 +71,9 @@ fn recover_in_memory(
     spec.vfs = Arc::new(MemVfs::new());
     let level = image.program_level().max(replaced.map_or(1, MetadataImage::program_level));
     spec.config.plugins = Plugins::default().with_program_levels(1..=level);
+
+    // Nobody can reach this controller, so the listeners of the registered brokers do not matter.
+    spec.has_open_access = true;
     if image.has_manager() || replaced.is_some_and(MetadataImage::has_manager) {
         spec.config.plugins = spec.config.plugins.with_manager(IdleManager);
     }

@@ -7,7 +7,6 @@ use quorate_controller::__private::check_principal;
 use quorate_kafka_node::controller::AccessGuard;
 use quorate_metadata::MetadataImage;
 use quorate_metadata::authorizer::{AuthorizerConfig, Principal};
-use quorate_types::SecurityProtocol;
 
 use super::listeners::read_listeners;
 use super::{ProcessRoles, Settings, SettingsError};
@@ -43,7 +42,7 @@ impl Settings {
         self.text_value(AUTHORIZER_CLASS_NAME).is_some()
     }
 
-    /// Checks that a controller with these settings may take part in a new cluster.
+    /// Checks that a controller with these settings may start.
     ///
     /// # Errors
     /// If it lacks `quorate.open.access`, and listens beyond loopback without an authorizer or with
@@ -56,7 +55,8 @@ impl Settings {
     /// The same for the existing cluster with this metadata.
     ///
     /// # Errors
-    /// As [`check_open_access`](Self::check_open_access), unless the cluster predates the rule.
+    /// As [`check_open_access`](Self::check_open_access), and also if the listener of a registered
+    /// broker is open in that way.
     pub fn check_open_access_in(&self, image: &MetadataImage) -> Result<(), SettingsError> {
         let refusal = self.access_guard()?.and_then(|guard| guard.refusal_in(image));
         refusal.map_or(Ok(()), |refusal| Err(SettingsError::new(refusal)))
@@ -65,7 +65,7 @@ impl Settings {
     /// The guard as far as the settings alone show it. The start checks again.
     fn access_guard(&self) -> Result<Option<AccessGuard>, SettingsError> {
         // A program that installs its own authorizer has only `super.users`.
-        let may_have_authorizer = self.has_authorizer() || self.is_set(SUPER_USERS);
+        let may_have_authorizer = self.has_authorizer() || self.text_value(SUPER_USERS).is_some();
         let config = may_have_authorizer.then(|| read_authorizer_config(self).unwrap_or_default());
         let guard = AccessGuard::for_controller(config.as_ref());
         let Some(mut guard) = guard.filter(|_| !self.boolean_value(OPEN_ACCESS)) else {
@@ -74,8 +74,11 @@ impl Settings {
 
         let listeners = read_listeners(self, ProcessRoles::read(self)?)?.of_controller;
         for listener in listeners.iter().filter(|listener| !listener.bind.is_loopback()) {
-            let may_authenticate = listener.protocol != SecurityProtocol::PLAINTEXT;
-            guard.add_listener(&listener.endpoint.name, &listener.bind, may_authenticate);
+            let name = &listener.endpoint.name;
+            let requires_certificate = listener.protocol.has_tls()
+                && self.for_listener(name).text_value("ssl.client.auth") == Some("required");
+            let has_authentication = listener.protocol.has_sasl() || requires_certificate;
+            guard.add_listener(name, &listener.bind, has_authentication);
         }
         Ok(Some(guard))
     }

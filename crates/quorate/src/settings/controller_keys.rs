@@ -202,7 +202,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
         is_for_topics: false,
         keys: &[
             supported_key("authorizer.class.name", "the only supported class is `org.apache.kafka.metadata.authorizer.StandardAuthorizer`. If you neither set this key nor install [your own authorizer](../docs/operations/security.md#authorize-with-your-own-rules), every request is allowed"),
-            supported_key("quorate.open.access", "quorate only: lets a [new cluster](../docs/operations/security.md) admit other machines without an authorizer, or with one that admits anonymous clients"),
+            supported_key("quorate.open.access", "quorate only: lets a cluster [admit other machines](../docs/operations/security.md#open-access) without an authorizer, or with one that admits anonymous clients"),
             supported_key("quorate.protected.topics", "quorate only: a regular expression that selects the [topics that cannot be deleted](../docs/operations/security.md#protected-topics). The expression must match the whole topic name"),
             supported_key("super.users", "the principals whose requests are always allowed, separated by semicolons, for example `User:admin;User:ops`"),
             supported_key("allow.everyone.if.no.acl.found", "any value other than `true` means `false`"),

@@ -1,20 +1,20 @@
-//! A new cluster refuses nodes that are open to the network, and an older one does not.
+//! Without the operator's consent, no cluster has nodes that are open to the network.
 
 use std::net::{IpAddr, TcpListener};
-use std::path::Path;
 
 use bytes::Bytes;
 use quorate::client::{Client, ConnectionConfig};
 use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
-use quorate::metadata::directory::{OsVfs, StoredMetadata};
+use quorate::metadata::directory::OsVfs;
 use quorate::metadata::{ConfigKind, ConfigResource, Features};
 use quorate::protocol::DefaultPrincipalData;
 use quorate::protocol::codec::{Message, Sink, Writer};
 use quorate::protocol::messages::alter_user_scram_credentials::ScramCredentialUpsertion;
 use quorate::protocol::messages::delete_topics::DeleteTopicState;
 use quorate::protocol::messages::{
-    AlterUserScramCredentialsRequest, ApiRequest, BrokerRegistrationRequest, DeleteTopicsRequest,
-    DescribeQuorumRequest, DescribeQuorumResponse, EnvelopeRequest, RequestHeader,
+    AlterUserScramCredentialsRequest, ApiRequest, BrokerRegistrationRequest,
+    BrokerRegistrationResponse, DeleteTopicsRequest, DescribeQuorumRequest, DescribeQuorumResponse,
+    EnvelopeRequest, RequestHeader, UnregisterBrokerRequest, UnregisterBrokerResponse,
     broker_registration, decode_response, encode_request,
 };
 use quorate::protocol::records::{ConfigRecord, VersionedRecord};
@@ -36,6 +36,7 @@ const MARKER: &str = "quorate.safe.defaults";
 const NEW: Option<&str> = Some("2");
 const OF_0_2: Option<&str> = Some("1");
 const OF_KAFKA: Option<&str> = None;
+const MARKERS: [Option<&str>; 3] = [NEW, OF_0_2, OF_KAFKA];
 
 struct Site {
     ports: PortRange,
@@ -192,7 +193,28 @@ impl Site {
             log_dirs: vec![Uuid::from_bytes([4; 16])],
             ..Default::default()
         };
-        self.client().send(&request).await.unwrap().error_code
+        let is_not_leader =
+            |response: &BrokerRegistrationResponse| response.error_code == ErrorCode::NotController;
+        self.quorum_client().send_with_retries(&request, is_not_leader).await.unwrap().error_code
+    }
+
+    async fn unregister(&self) {
+        let request = UnregisterBrokerRequest { broker_id: 4, ..Default::default() };
+        let is_not_leader =
+            |response: &UnregisterBrokerResponse| response.error_code == ErrorCode::NotController;
+        let response = self.quorum_client().send_with_retries(&request, is_not_leader).await;
+        assert_eq!(response.unwrap().error_code, ErrorCode::None);
+    }
+
+    /// Starts three controllers on loopback that have the consent.
+    async fn start_open_quorum(&self) -> [RunningController; 3] {
+        let [first, second, third] =
+            [1, 2, 3].map(|id| start_and_join(self.member(id).with_open_access()));
+        tokio::try_join!(first, second, third).unwrap().into()
+    }
+
+    fn quorum_client(&self) -> Client {
+        Client::connect_lazily(&self.addresses(), ConnectionConfig::default()).unwrap()
     }
 
     fn client(&self) -> Client {
@@ -201,8 +223,7 @@ impl Site {
 
     /// Only the leader lists the voters, and any of the three controllers may win an election.
     async fn voter_directories(&self) -> Vec<Uuid> {
-        let client =
-            Client::connect_lazily(&self.addresses(), ConnectionConfig::default()).unwrap();
+        let client = self.quorum_client();
         let is_not_leader = |response: &DescribeQuorumResponse| {
             response.topics[0].partitions[0].error_code == ErrorCode::NotLeaderOrFollower
         };
@@ -215,9 +236,29 @@ impl Site {
     }
 }
 
-async fn assert_stops(controller: RunningController) {
-    timeout(TIMEOUT, controller.stopped()).await.unwrap();
-    assert_names_both_ways(&controller.shutdown().await.unwrap_err().to_string());
+async fn assert_stops_for_broker(controller: RunningController) {
+    timeout(TIMEOUT, controller.stopped()).await.expect("the controller stops");
+    let error = controller.shutdown().await.unwrap_err().to_string();
+    assert_names_both_ways(&error);
+    assert!(error.contains("broker 4 at 192.0.2.4"), "{error}");
+}
+
+async fn refusal_of_start(spec: ControllerSpec) -> String {
+    spec.start().await.err().expect("the controller is refused").to_string()
+}
+
+/// Waits until broker 4 is registered, or is not, in the metadata of a running controller.
+async fn wait_for_registration(controller: &RunningController, is_registered: bool) {
+    let mut watch = controller.watch();
+    let reached = async {
+        loop {
+            let image = watch.next().await.expect("the controller runs").image;
+            if image.broker(NodeId(4)).is_some() == is_registered {
+                break;
+            }
+        }
+    };
+    timeout(TIMEOUT, reached).await.unwrap();
 }
 
 fn assert_names_both_ways(error: &str) {
@@ -227,75 +268,93 @@ fn assert_names_both_ways(error: &str) {
     );
 }
 
-fn has_metadata(directory: &Path) -> bool {
-    StoredMetadata::read(&OsVfs, directory).unwrap().image.features().has_metadata_version()
-}
-
 #[tokio::test(flavor = "multi_thread")]
-async fn an_open_controller_creates_no_cluster_without_an_authorizer_or_the_consent() {
+async fn an_open_controller_starts_only_with_an_authorizer_or_the_consent() {
     let ways: [fn(ControllerSpec) -> ControllerSpec; 2] =
-        [ControllerSpec::with_open_access, |mut spec| {
-            spec.config.authorizer = Some(AuthorizerConfig::new([Principal::user("admin")]));
-            spec
+        [ControllerSpec::with_open_access, |spec| {
+            with_authorizer(spec, AuthorizerConfig::new([Principal::user("admin")]))
         }];
-    for way in ways {
+    for marker in MARKERS {
         let site = Site::new();
-        assert_stops(site.open(site.standalone()).start().await.unwrap()).await;
-        assert!(!has_metadata(&site.data.path().join("1")));
 
-        let controller = start_and_join(way(site.open(site.standalone()))).await.unwrap();
-        assert!(controller.metadata().unwrap().image.has_safe_defaults());
+        // The first refusal is that of an empty log, and the second that of an existing cluster.
+        for way in ways {
+            assert_names_both_ways(&refusal_of_start(site.open(site.controller(marker))).await);
+
+            let controller = start_and_join(way(site.open(site.controller(marker)))).await.unwrap();
+            let image = controller.metadata().unwrap().image;
+            assert_eq!(image.has_safe_defaults(), marker.is_some());
+            controller.shutdown().await.unwrap();
+        }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_that_began_on_loopback_is_refused_before_it_serves_anybody() {
+async fn a_controller_on_a_new_disk_is_refused_before_it_changes_the_voters() {
     let site = Site::new();
-    start_and_join(site.standalone()).await.unwrap().shutdown().await.unwrap();
-
-    let refused = site.open(site.standalone()).start().await;
-    assert_names_both_ways(&refused.err().unwrap().to_string());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_open_controller_on_a_new_disk_stops_before_it_changes_the_voters() {
-    let site = Site::new();
-    let [first, second, third] = [1, 2, 3].map(|id| start_and_join(site.member(id)));
-    let (_first, _second, third) = tokio::try_join!(first, second, third).unwrap();
+    let [first, _second, third] = site.start_open_quorum().await;
+    assert_eq!(site.register(&first, "192.0.2.4").await, ErrorCode::None);
     let voters = site.voter_directories().await;
 
     third.shutdown().await.unwrap();
     std::fs::remove_dir_all(site.data.path().join("3")).unwrap();
-    assert_stops(site.open(site.member(3)).start().await.unwrap()).await;
+    assert_stops_for_broker(site.member(3).start().await.unwrap()).await;
+    assert_names_both_ways(&refusal_of_start(site.open(site.member(3))).await);
     assert_eq!(site.voter_directories().await, voters);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_cluster_replaces_a_disk_and_has_a_note() {
+async fn the_current_registrations_decide_and_not_those_on_a_stale_disk() {
     let site = Site::new();
-    site.create_as_older_cluster(3, None);
-    let [first, second, third] =
-        [1, 2, 3].map(|id| start_and_join(site.open(site.member(id).with_cluster_id(CLUSTER_ID))));
-    let (first, _second, third) = tokio::try_join!(first, second, third).unwrap();
-    let voters = site.voter_directories().await;
+    let [first, _second, third] = site.start_open_quorum().await;
 
+    // The disk lacks the open broker.
     third.shutdown().await.unwrap();
-    std::fs::remove_dir_all(site.data.path().join("3")).unwrap();
-    let _third =
-        start_and_join(site.open(site.member(3).with_cluster_id(CLUSTER_ID))).await.unwrap();
-    let replaced = async {
-        loop {
-            let now = site.voter_directories().await;
-            if now.len() == 3 && now != voters {
-                break;
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    assert_eq!(site.register(&first, "192.0.2.4").await, ErrorCode::None);
+    wait_for_registration(&first, true).await;
+    assert_stops_for_broker(site.member(3).start().await.unwrap()).await;
+
+    // Now the disk has a broker that is gone.
+    site.unregister().await;
+    wait_for_registration(&first, false).await;
+    let end = first.metadata().unwrap().end;
+    let third = site.member(3).start().await.unwrap();
+    let mut watch = third.watch();
+    while watch.next().await.expect("the controller runs").end <= end {}
+
+    // Whoever reaches a leader with the consent must not be able to stop a running controller.
+    assert_eq!(site.register(&first, "192.0.2.4").await, ErrorCode::None);
+    wait_for_registration(&third, true).await;
+    third.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_whole_quorum_that_restarts_without_the_consent_gives_the_reason_and_returns_with_it() {
+    let site = Site::new();
+    let controllers = site.start_open_quorum().await;
+    assert_eq!(site.register(&controllers[0], "192.0.2.4").await, ErrorCode::None);
+    for controller in controllers {
+        controller.shutdown().await.unwrap();
+    }
+
+    let [first, second, third] = [1, 2, 3].map(|id| site.member(id).start());
+    let (first, second, third) = tokio::try_join!(first, second, third).unwrap();
+    let any_stopped = async {
+        tokio::select! {
+            () = first.stopped() => {}
+            () = second.stopped() => {}
+            () = third.stopped() => {}
         }
     };
-    timeout(TIMEOUT, replaced).await.unwrap();
+    timeout(TIMEOUT, any_stopped).await.expect("a controller stops");
+    for controller in [first, second, third] {
+        if let Err(error) = controller.shutdown().await {
+            assert_names_both_ways(&error.to_string());
+        }
+    }
 
-    let notes = first.health_check().cluster().await.notes;
-    assert!(notes.iter().any(|note| note.contains("quorate.open.access=true")), "{notes:?}");
+    let [first, _second, _third] = site.start_open_quorum().await;
+    wait_for_registration(&first, true).await;
 }
 
 fn with_authorizer(mut spec: ControllerSpec, config: AuthorizerConfig) -> ControllerSpec {
@@ -318,8 +377,8 @@ async fn start_broker(spec: BrokerSpec) -> Result<RunningBroker, String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forwarded_request_from_another_machine_is_refused_in_a_cluster_with_a_marker() {
-    for marker in [NEW, OF_0_2] {
+async fn a_forwarded_request_from_another_machine_is_refused_without_the_consent() {
+    for marker in MARKERS {
         let site = Site::new();
         let spec = site.controller(marker);
         let controller = start_and_join(spec).await.unwrap();
@@ -349,28 +408,21 @@ async fn a_forwarded_request_from_another_machine_is_refused_in_a_cluster_with_a
         let _controller = start_and_join(site.controller(marker).with_open_access()).await.unwrap();
         assert_eq!(site.refusal_of_deletion("ANONYMOUS", "192.0.2.7").await, None);
     }
-
-    let site = Site::new();
-    let spec = site.controller(OF_KAFKA);
-    let _controller = start_and_join(spec).await.unwrap();
-    assert_eq!(site.refusal_of_deletion("ANONYMOUS", "192.0.2.7").await, None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_authorizer_that_admits_anonymous_clients_needs_the_consent_in_a_new_cluster() {
-    for (config, setting) in [
-        (anonymous_super_user(), "super.users"),
-        (everyone_allowed(), "allow.everyone.if.no.acl.found"),
+async fn an_authorizer_that_admits_anonymous_clients_needs_the_consent() {
+    for (config, setting, marker) in [
+        (anonymous_super_user(), "super.users", NEW),
+        (anonymous_super_user(), "super.users", OF_0_2),
+        (everyone_allowed(), "allow.everyone.if.no.acl.found", NEW),
+        (everyone_allowed(), "allow.everyone.if.no.acl.found", OF_KAFKA),
     ] {
         let names_both_ways =
             |error: &str| error.contains(setting) && error.contains("quorate.open.access");
         let site = Site::new();
-        let spec = || with_authorizer(site.standalone(), config.clone());
-
-        let open = site.open(spec()).start().await.unwrap();
-        timeout(TIMEOUT, open.stopped()).await.expect("the controller stops");
-        assert!(names_both_ways(&open.shutdown().await.unwrap_err().to_string()));
-        assert!(!has_metadata(&site.data.path().join("1")));
+        let spec = || with_authorizer(site.controller(marker), config.clone());
+        assert!(names_both_ways(&refusal_of_start(site.open(spec())).await));
 
         // On loopback only a broker can bring strangers in.
         let controller = start_and_join(spec()).await.unwrap();
@@ -382,55 +434,66 @@ async fn an_authorizer_that_admits_anonymous_clients_needs_the_consent_in_a_new_
             let error = site.register_with(&controller, "192.0.2.4", protocol).await;
             assert_eq!(error, ErrorCode::PolicyViolation);
         }
+        let error = site.register_with(&controller, "192.0.2.4", SecurityProtocol::SASL_SSL).await;
+        assert_eq!(error, ErrorCode::None);
         controller.shutdown().await.unwrap();
 
-        assert!(names_both_ways(&site.open(spec()).start().await.err().unwrap().to_string()));
+        // What a controller has accepted does not prevent its next start.
+        start_and_join(spec()).await.unwrap().shutdown().await.unwrap();
+        assert!(names_both_ways(&refusal_of_start(site.open(spec())).await));
         start_and_join(site.open(spec().with_open_access())).await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_of_0_2_keeps_its_anonymous_super_user_and_has_a_note() {
-    let site = Site::new();
-    let spec = site.controller(OF_0_2);
-    let spec = site.open(with_authorizer(spec, anonymous_super_user()));
-    let controller = start_and_join(spec).await.unwrap();
-    assert_eq!(site.refusal_of_deletion("ANONYMOUS", "192.0.2.7").await, None);
+async fn a_broker_is_registered_beyond_loopback_only_with_the_consent() {
+    for marker in MARKERS {
+        let site = Site::new();
+        let controller = start_and_join(site.controller(marker)).await.unwrap();
+        for host in ["192.0.2.4", "broker.example.com", "", "::"] {
+            assert_eq!(
+                site.register(&controller, host).await,
+                ErrorCode::PolicyViolation,
+                "{host}"
+            );
+        }
+        assert_eq!(site.register(&controller, "localhost").await, ErrorCode::None);
+        assert_eq!(site.register(&controller, "192.0.2.4").await, ErrorCode::PolicyViolation);
+        controller.shutdown().await.unwrap();
 
-    let notes = controller.health_check().cluster().await.notes;
-    assert!(notes.iter().any(|note| note.contains("super.users")), "{notes:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_open_controller_does_not_restore_a_cluster_with_the_marker_of_0_2() {
-    let site = Site::new();
-    let spec = site.controller(OF_0_2);
-    assert_stops(site.open(spec).start().await.unwrap()).await;
-    assert!(!has_metadata(&site.data.path().join("1")));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_new_cluster_registers_a_broker_beyond_loopback_only_with_the_consent() {
-    let site = Site::new();
-    let controller = start_and_join(site.standalone()).await.unwrap();
-    for host in ["192.0.2.4", "broker.example.com", "", "::"] {
-        assert_eq!(site.register(&controller, host).await, ErrorCode::PolicyViolation, "{host}");
+        // The refused registrations do not prevent the next start.
+        start_and_join(site.controller(marker)).await.unwrap().shutdown().await.unwrap();
     }
-    assert_eq!(site.register(&controller, "localhost").await, ErrorCode::None);
-    assert_eq!(site.register(&controller, "192.0.2.4").await, ErrorCode::PolicyViolation);
-    controller.shutdown().await.unwrap();
-
-    let controller = start_and_join(site.standalone().with_open_access()).await.unwrap();
-    assert_eq!(site.register(&controller, "192.0.2.4").await, ErrorCode::None);
-    controller.shutdown().await.unwrap();
-
-    // A controller of 0.2.0 would have registered that broker too, which must not be cut off.
-    let controller = start_and_join(site.standalone()).await.unwrap();
-    assert_eq!(site.register(&controller, "192.0.2.4").await, ErrorCode::None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broker_that_is_open_to_the_network_does_not_join_a_new_cluster() {
+async fn a_controller_that_would_refuse_a_registered_broker_does_not_start() {
+    for marker in MARKERS {
+        let site = Site::new();
+        let controller = start_and_join(site.controller(marker).with_open_access()).await.unwrap();
+        assert_eq!(site.register(&controller, "192.0.2.4").await, ErrorCode::None);
+        controller.shutdown().await.unwrap();
+
+        let error = refusal_of_start(site.controller(marker)).await;
+        assert_names_both_ways(&error);
+        assert!(error.contains("broker 4 at 192.0.2.4"), "{error}");
+
+        let anonymous = with_authorizer(site.controller(marker), anonymous_super_user());
+        assert!(refusal_of_start(anonymous).await.contains("super.users"));
+
+        let secured = with_authorizer(site.controller(marker), AuthorizerConfig::default());
+        start_and_join(secured).await.unwrap().shutdown().await.unwrap();
+
+        // The error gives these steps for a broker that is gone.
+        let controller = start_and_join(site.controller(marker).with_open_access()).await.unwrap();
+        site.unregister().await;
+        controller.shutdown().await.unwrap();
+        start_and_join(site.controller(marker)).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_that_is_open_to_the_network_does_not_start() {
     let site = Site::new();
     let controller = start_and_join(site.standalone().with_open_access()).await.unwrap();
     let on_all_interfaces = || site.broker("localhost", bind_wildcard_on_loopback(0));
@@ -452,17 +515,17 @@ async fn a_broker_that_is_open_to_the_network_does_not_join_a_new_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_open_brokers_of_an_older_cluster_keep_running() {
+async fn an_open_broker_of_an_older_cluster_needs_the_consent_too() {
     for marker in [OF_0_2, OF_KAFKA] {
         let site = Site::new();
-        let spec = site.controller(marker);
-        let _controller = start_and_join(spec).await.unwrap();
-        let broker = site.broker("192.0.2.4", bind_wildcard_on_loopback(0));
-        start_broker(broker).await.unwrap().shutdown().await.unwrap();
+        let _controller = start_and_join(site.controller(marker).with_open_access()).await.unwrap();
+        let broker = || site.broker("192.0.2.4", bind_wildcard_on_loopback(0));
+        assert_names_both_ways(&start_broker(broker()).await.err().expect("the broker is refused"));
+        start_broker(broker().with_open_access()).await.unwrap().shutdown().await.unwrap();
     }
 }
 
-/// Version 0.2.0 asks only whether this key has a value, so a rollback keeps the safe defaults.
+/// Version 0.3 keeps strangers out only at this value, so a rollback depends on it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_has_the_marker_2_under_the_key_of_0_2() {
     let site = Site::new();

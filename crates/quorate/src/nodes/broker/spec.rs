@@ -395,8 +395,7 @@ impl BrokerSpec {
     /// [their own consent](ControllerSpec::with_open_access), which also covers a broker in the
     /// same process.
     ///
-    /// Without this call such a broker fails to start, unless its cluster was created by Kafka or
-    /// before quorate 0.3.
+    /// Without this call such a broker fails to start.
     #[doc(alias = "quorate.open.access")]
     pub fn with_open_access(mut self) -> BrokerSpec {
         self.has_open_access = true;

@@ -109,9 +109,9 @@ impl BrokerSpec {
     /// controllers). Kafka's controllers require that wait after a controlled shutdown too.
     ///
     /// # Errors
-    /// If there is no storage, if a directory belongs to another node or is in use, or if the
-    /// broker stops before it is unfenced, for example because all its directories have failed, or
-    /// because it is [open to the network](Self::with_open_access).
+    /// If there is no storage, if a directory belongs to another node or is in use, if the
+    /// broker is [open to the network](Self::with_open_access), or if it stops before it is
+    /// unfenced, for example because all its directories have failed.
     pub async fn start(self) -> Result<RunningBroker, StartError> {
         self.start_boxed().await
     }
@@ -361,7 +361,23 @@ impl BrokerSpec {
                 )));
             }
         }
-        Ok(())
+        self.access_refusal().map_or(Ok(()), |refusal| Err(StartError::invalid_config(refusal)))
+    }
+
+    /// Why the broker must not start, if a listener admits strangers without the consent to that.
+    fn access_refusal(&self) -> Option<String> {
+        if self.has_open_access {
+            return None;
+        }
+
+        let mut guard = AccessGuard::for_broker(self.router.authorizer.as_ref())?;
+        for listener in &self.listeners {
+            if let Some(address) = listener.address_beyond_loopback() {
+                let ListenerSpec { endpoint, security } = &listener.spec;
+                guard.add_listener(&endpoint.name, address, security.has_authentication());
+            }
+        }
+        guard.refusal()
     }
 
     /// Completes the listeners, and checks the directories.
@@ -514,18 +530,6 @@ impl BrokerSpec {
         });
         router.sasl_listeners = sasl.collect();
         node.set_router_config(router);
-
-        if !self.has_open_access
-            && let Some(mut guard) = AccessGuard::for_broker(self.router.authorizer.as_ref())
-        {
-            for listener in &self.listeners {
-                if let Some(address) = listener.address_beyond_loopback() {
-                    let ListenerSpec { endpoint, security } = &listener.spec;
-                    guard.add_listener(&endpoint.name, address, security.has_authentication());
-                }
-            }
-            node.set_access_guard(guard);
-        }
 
         if let Some(credentials) = self.client_security.credentials().cloned() {
             node.set_credentials(credentials, Nonces::new(os_random_bytes()));

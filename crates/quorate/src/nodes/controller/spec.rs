@@ -315,10 +315,10 @@ impl ControllerSpec {
     /// anonymous clients. Anybody who reaches the controller or a broker then controls the cluster,
     /// so only trusted machines may reach their ports.
     ///
-    /// Without this call such a controller stops if it listens beyond loopback. It also refuses
+    /// Without this call such a controller fails to start if it listens beyond loopback. It refuses
     /// brokers that are advertised beyond loopback, and the requests that brokers forward from
-    /// there. An [older cluster](quorate_metadata::MetadataImage::safe_defaults_level) keeps what
-    /// it needs to run.
+    /// there. If such a broker is registered already, the controller stops as soon as it has caught
+    /// up with the quorum, and a single voter fails to start.
     #[doc(alias = "quorate.open.access")]
     pub fn with_open_access(mut self) -> ControllerSpec {
         self.has_open_access = true;

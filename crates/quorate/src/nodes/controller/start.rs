@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
-use quorate_controller::__private::{LogReader, with_bootstrap_refusal, with_log_reader};
+use quorate_controller::__private::{LogReader, with_log_reader};
 use quorate_controller::{ControllerConfig, QuorumController};
 use quorate_engine::EngineConfig;
 use quorate_kafka_node::controller::{
@@ -70,8 +70,7 @@ impl ControllerSpec {
     ///
     /// # Errors
     /// If the controller's files, sockets or threads cannot be used, or the directory does not fit
-    /// ([`DirectoryError`]). A controller beyond loopback that has neither an authorizer nor
-    /// [open access](Self::with_open_access) fails here, or stops once it knows its cluster.
+    /// ([`DirectoryError`]). Also if it needs [open access](Self::with_open_access) and lacks it.
     ///
     /// # Panics
     /// Outside of a tokio runtime.
@@ -130,12 +129,7 @@ impl ControllerSpec {
             self.plugin_settings.apply(&mut self.config.authorizer)?;
         }
 
-        // Raft would serve the log to strangers until the marker is replayed. An error of this
-        // read is reported when the directory is opened.
-        if let Some(guard) = self.access_guard(&sockets).filter(|guard| guard.refusal().is_some())
-            && let Ok(stored) = StoredMetadata::read(&*self.vfs, &self.metadata_log_dir)
-            && let Some(refusal) = guard.refusal_in(&stored.image)
-        {
+        if let Some(refusal) = self.access_refusal(&sockets) {
             return Err(StartError::invalid_config(refusal));
         }
 
@@ -238,6 +232,19 @@ impl ControllerSpec {
             ));
         }
         warnings
+    }
+
+    /// Why the controller must not start, as far as that is known before it has caught up.
+    fn access_refusal(&self, sockets: &Sockets) -> Option<String> {
+        let guard = self.access_guard(sockets)?;
+        guard.refusal().or_else(|| {
+            // An error of this read is reported when the directory is opened.
+            let stored = StoredMetadata::read(&*self.vfs, &self.metadata_log_dir).ok()?;
+
+            // Another voter may know that a broker on this disk is gone.
+            let voters = stored.voters.as_ref().or(self.static_voters.as_ref())?;
+            voters.ids().eq([self.node]).then(|| guard.refusal_in(&stored.image))?
+        })
     }
 
     /// `None` if the controller admits no strangers, or has the operator's consent to that.
@@ -512,12 +519,7 @@ impl ControllerParts {
         let start = clock.mono();
         let controller = QuorumController::new(&self.quorum.cluster_id, self.settings)
             .with_clock(move || clock.mono().since(start));
-        let mut controller = with_log_reader(controller, self.log_reader);
-        if let Some(guard) = &self.access_guard
-            && let Some(refusal) = guard.refusal()
-        {
-            controller = with_bootstrap_refusal(controller, guard.level(), refusal);
-        }
+        let controller = with_log_reader(controller, self.log_reader);
 
         let mut rng = os_seeded_rng();
         let incarnation = IncarnationId(rng.uuid());
