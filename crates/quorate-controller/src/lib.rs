@@ -171,6 +171,7 @@ pub mod __private {
         required_cluster_operation,
     };
     pub use crate::acls::spelling::{MisspeltPrincipal, check_principal, has_stray_characters};
+    pub use crate::acls::subject_form::{MisspeltSubject, check_subject};
     pub use crate::client_quotas::hosts_to_resolve;
     pub use crate::cluster::describe_cluster::{DescribeClusterContext, describe_cluster};
     pub use crate::configuration::is_sensitive_config;

@@ -1,17 +1,21 @@
 //! `quorate acls`: lists access control entries, and adds or removes them.
 
 use std::net::IpAddr;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use clap::{ArgGroup, Args, Subcommand};
 use quorate::metadata::authorizer::{CLUSTER_NAME, CidrRange, Principal};
 use quorate::metadata::{AclOperation, AclPermission, PatternType, ResourceType, check_topic_name};
 use quorate::protocol::messages::create_acls::AclCreation;
 use quorate::protocol::messages::delete_acls::DeleteAclsFilter;
 use quorate::protocol::messages::{CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest};
-use quorate_controller::__private::{acl_operation_name, check_principal, has_stray_characters};
+use quorate_controller::__private::{
+    acl_operation_name, check_principal, check_subject, has_stray_characters,
+};
 use quorate_kafka_node::audit::resource_type_name;
 use quorate_kafka_node::controller::format_host;
+use quorate_runtime::tls::{certificate_subject, certificates_from_pem};
 
 use super::{ClientArgs, NO_RESULT, check_error, first_retriable_error, format_table};
 use crate::output;
@@ -33,6 +37,13 @@ enum Command {
     Add(Entry),
     /// Remove the ACL that `add` has created with the same options.
     Remove(Entry),
+    /// Print the principal of a certificate, for ACLs and super.users.
+    ///
+    /// A listener with ssl.principal.mapping.rules applies those rules to the printed name.
+    Principal {
+        /// The certificate, as PEM or DER. Of a chain, the first certificate counts.
+        file: PathBuf,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -41,6 +52,9 @@ struct Entry {
     /// The principal, such as User:alice.
     #[arg(long)]
     principal: String,
+    /// Do not check the spelling of the principal, because mapping rules or SASL produce that name.
+    #[arg(long)]
+    verbatim: bool,
     /// The operation, such as Read, Write, Alter, ClusterAction or All.
     #[arg(long, value_parser = parse_operation)]
     operation: AclOperation,
@@ -82,6 +96,7 @@ impl Acls {
             Command::List(client) => list(client)?,
             Command::Add(entry) => entry.add()?,
             Command::Remove(entry) => entry.remove()?,
+            Command::Principal { file } => print_principal(file)?,
         }
         Ok(true)
     }
@@ -124,9 +139,35 @@ fn list(client: &ClientArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn print_principal(file: &Path) -> anyhow::Result<()> {
+    let content = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let first = certificates_from_pem(&content).unwrap_or_default().into_iter().next();
+
+    let subject =
+        certificate_subject(&first.unwrap_or_else(|| content.into())).with_context(|| {
+            format!(
+                "{} is no certificate with a subject; export one from a key store with \
+             `keytool -exportcert -keystore STORE -alias ALIAS -file FILE`",
+                file.display()
+            )
+        })?;
+    output::print_line(format_args!("{}", Principal::user(subject)));
+    Ok(())
+}
+
 impl Entry {
     fn add(&self) -> anyhow::Result<()> {
-        self.check_names()?;
+        // Kafka stores any name, but compares it letter by letter. A denial that matches nothing
+        // would leave the access open.
+        let principal = self.principal.parse()?;
+        if !self.verbatim {
+            check_spelling(&principal).map_err(|problem| {
+                anyhow!(
+                    "{problem}; if mapping rules or SASL produce this very name, add --verbatim"
+                )
+            })?;
+        }
+        self.check_resource_name()?;
         let host = canonical_host(&self.host).with_context(|| {
             format!("--host {}: ACLs match IP addresses and ranges, but no host names, brackets or ports", self.host)
         })?;
@@ -143,31 +184,7 @@ impl Entry {
         Ok(())
     }
 
-    /// Kafka stores any name, but compares it letter by letter. A denial that matches nothing would
-    /// leave the access open.
-    fn check_names(&self) -> anyhow::Result<()> {
-        let principal: Principal = self.principal.parse()?;
-        check_principal(&principal)?;
-
-        // The subject of a wildcard certificate contains a star.
-        let is_subject = principal.name.contains('=');
-        if principal.kind == "User"
-            && !is_subject
-            && principal.name.contains('*')
-            && principal.name != "*"
-        {
-            bail!("principals are not patterns; name one user, or write User:* for all");
-        }
-
-        if !is_subject && principal.name.contains([',', ';', '"']) {
-            bail!("name one principal without quotes, and repeat the command for each other");
-        }
-
-        // Tools print the subject of a certificate with spaces, which its principal lacks.
-        if is_subject && principal.name.replace(r"\,", "").contains(", ") {
-            bail!("no certificate has that principal; write {}", self.principal.replace(", ", ","));
-        }
-
+    fn check_resource_name(&self) -> anyhow::Result<()> {
         // The resources of quorate's own permissions are topics with colons, and a prefix may be a
         // single dot.
         let (resource_type, pattern_type, name) = self.resource();
@@ -260,6 +277,24 @@ impl Entry {
             ..Default::default()
         }
     }
+}
+
+fn check_spelling(principal: &Principal) -> anyhow::Result<()> {
+    check_principal(principal)?;
+
+    // The subject of a certificate may contain stars and commas.
+    let is_user = principal.kind == "User";
+    let name = &principal.name;
+    if name.contains('=') {
+        if is_user {
+            check_subject(name)?;
+        }
+    } else if is_user && name.contains('*') && name != "*" {
+        bail!("principals are not patterns; name one user, or write User:* for all");
+    } else if name.contains([',', ';', '"']) {
+        bail!("name one principal without quotes, and repeat the command for each other");
+    }
+    Ok(())
 }
 
 /// The only spelling of an address that brokers before Kafka 4.4.1 match, such as `0:0:0:0:0:0:0:1`

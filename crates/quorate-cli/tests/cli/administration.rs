@@ -37,7 +37,7 @@ fn an_acl_that_can_never_match_is_refused_before_it_is_sent() {
         ("User:bob;eve", "--topic", "t", "one principal"),
         (r#"User:bob""#, "--topic", "t", "one principal"),
         ("User:app-*", "--topic", "t", "User:*"),
-        ("User:CN=bob, O=shop", "--topic", "t", "write User:CN=bob,O=shop"),
+        ("User:CN=bob, O=shop", "--topic", "t", "quorate acls principal"),
         ("User:bob", "--topic", r#""orders""#, "no topic matches"),
         ("User:bob", "--topic", "orders;payments", "no topic matches"),
         ("User:bob", "--topic", "orders|payments", "no topic matches"),
@@ -53,6 +53,108 @@ fn an_acl_that_can_never_match_is_refused_before_it_is_sent() {
         let errors = String::from_utf8(output.stderr).unwrap();
         assert!(!output.status.success() && errors.contains(expected), "{entry:?}: {errors}");
     }
+}
+
+/// The subjects of `billing.pem` and `unusual-subject.pem`, as OpenSSL 3.0 and keytool print them,
+/// and as people then edit them.
+const PRINTED_SUBJECTS: [&str; 29] = [
+    "subject=C = GB, O = Example, CN = billing",
+    "C = GB, O = Example, CN = billing",
+    "C = GB,O = Example,CN = billing",
+    "subject=C = GB,O = Example,CN = billing",
+    "CN = billing",
+    "Subject: C = GB, O = Example, CN = billing",
+    "C=GB, O=Example, CN=billing",
+    "C=GB; O=Example; CN=billing",
+    "subject=/C=GB/O=Example/CN=billing",
+    "/C=GB/O=Example/CN=billing",
+    "/CN=billing",
+    "C=GB/O=Example/CN=billing",
+    "subject=CN=billing,O=Example,C=GB",
+    "commonName=billing,organizationName=Example,countryName=GB",
+    "2.5.4.3=billing,2.5.4.10=Example,2.5.4.6=GB",
+    "2.5.4.3=#0c0762696c6c696e67",
+    "CN=#0C0762696C6C696E67,O=#0C074578616D706C65,C=#13024742",
+    "C=#13024742",
+    "CN=billing, O=Example, C=GB",
+    "Owner: CN=billing, O=Example, C=GB",
+    "Owner: CN=billing,O=Example,C=GB",
+    r"emailAddress=a@b.c,CN=J\C3\B6rg,serialNumber=7,O=Example\, Inc.,street=Main,C=GB",
+    r"CN=J\C3\B6rg",
+    "CN=billing,street=Main",
+    "EMAILADDRESS=a@b.c,CN=Jörg",
+    "1.2.840.113549.1.9.1=#16056140622E63,CN=Jörg",
+    r#"CN=Jörg,O="Example, Inc.""#,
+    "CN=Jörg,O=Example, Inc.",
+    "CN=billing ,O=Example",
+];
+
+#[test]
+fn a_subject_in_the_form_of_another_tool_is_refused_without_a_guess() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = server.local_addr().unwrap().to_string();
+    let mut accepted = Vec::new();
+    for subject in PRINTED_SUBJECTS {
+        let principal = format!("User:{subject}");
+        let add = ["acls", "add", "--deny", "--operation", "All", "--cluster", "--timeout", "1"];
+        let entry = ["--principal", &principal, "--bootstrap-controller", &address];
+        let added = run_quorate(dir.path(), &[&add[..], &entry].concat());
+
+        let properties = format!(
+            "process.roles=controller\nnode.id=1\ncontroller.listener.names=CONTROLLER\nlog.dirs=data\n\
+             listeners=CONTROLLER://localhost:1\ncontroller.quorum.bootstrap.servers=localhost:1\n\
+             authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
+             super.users={}\n",
+            principal.replace('\\', r"\\").replace("; ", ", ").replace('ö', r"\u00f6")
+        );
+        std::fs::write(dir.path().join("c.properties"), properties).unwrap();
+        let checked = run_quorate(dir.path(), &["info", "--config", "c.properties"]);
+
+        for (place, output) in [("acls add", added), ("super.users", checked)] {
+            let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            if !text.contains("`quorate acls principal FILE`") || text.contains("write User:") {
+                accepted.push((place, subject));
+            }
+        }
+    }
+    assert_eq!(accepted, []);
+}
+
+/// The expected values are those of Java's `X500Principal::getName`, which Kafka uses.
+#[test]
+fn the_principal_of_a_certificate_is_printed_in_the_form_that_an_acl_needs() {
+    let mut cluster = ProcessCluster::new(true);
+    add_settings(
+        &cluster,
+        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
+         super.users=User:ANONYMOUS\n",
+    );
+    (1..=3).for_each(|id| cluster.start(id));
+    let deny = |principal: &str, options: &[&str]| {
+        let add = ["acls", "add", "--deny", "--operation", "All", "--cluster", "--principal"];
+        cluster.run(&[&add[..], &[principal], options].concat())
+    };
+
+    let unusual = r"User:1.2.840.113549.1.9.1=#16056140622e63,CN=Jörg,2.5.4.5=#130137,O=Example\, Inc.,STREET=Main,C=GB";
+    let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cli/tls");
+    for (file, principal) in
+        [("billing.pem", "User:CN=billing,O=Example,C=GB"), ("unusual-subject.pem", unusual)]
+    {
+        let output = run_quorate(&directory, &["acls", "principal", file]);
+        assert_eq!(String::from_utf8(output.stdout).unwrap(), format!("{principal}\n"));
+        assert!(wait_until(|| deny(principal, &[]).0 == Some(0)), "{:?}", deny(principal, &[]));
+    }
+
+    let output = run_quorate(&directory, &["acls", "principal", "trust.jks"]);
+    assert!(String::from_utf8(output.stderr).unwrap().contains("keytool -exportcert"));
+
+    // SASL and mapping rules produce other names.
+    for principal in ["User:tenant=a", "User:dGVzdA==", "User:billing,O=Example"] {
+        assert_eq!(deny(principal, &[]).0, Some(0), "{principal}");
+    }
+    assert!(deny("User:cn=billing,o=example", &[]).2.contains("--verbatim"));
+    assert_eq!(deny("User:cn=billing,o=example", &["--verbatim"]).0, Some(0));
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod acl_filter;
 pub(crate) mod node_identity;
 pub(crate) mod required_operations;
 pub(crate) mod spelling;
+pub(crate) mod subject_form;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

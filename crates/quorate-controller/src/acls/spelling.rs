@@ -6,15 +6,18 @@
 
 use quorate_metadata::authorizer::Principal;
 
+use super::subject_form::{PRINT_PRINCIPAL, check_subject};
+
 /// A principal that no client can have.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "no client has the principal {text:?}; write User:{meant} for one principal, without quotes or spaces"
+    "no client has the principal {text:?}; write User:{meant} for one principal, without quotes or spaces{advice}"
 )]
 #[non_exhaustive]
 pub struct MisspeltPrincipal {
     text: String,
     meant: String,
+    advice: String,
 }
 
 /// Whether a name has the quotes, spaces or invisible characters that files and scripts leave.
@@ -37,9 +40,15 @@ pub fn check_principal(principal: &Principal) -> Result<(), MisspeltPrincipal> {
     let is_list = [",User:", ";User:", " User:", "|User:"].iter().any(|next| name.contains(next));
     let has_wrong_case = kind != "User" && kind.eq_ignore_ascii_case("User");
     if !kind.is_ascii() || is_misspelt(kind) || is_misspelt(name) || is_list || has_wrong_case {
-        let name = if is_misspelt(name) || is_list { "NAME" } else { name };
+        let is_unclear = is_misspelt(name) || is_list || check_subject(name).is_err();
+        let name = if is_unclear { "NAME" } else { name };
         let meant = name.trim_end_matches(['"', '\'']).to_owned();
-        return Err(MisspeltPrincipal { text: principal.to_string(), meant });
+        let advice = if principal.name.contains('=') {
+            format!(" ({PRINT_PRINCIPAL})")
+        } else {
+            String::new()
+        };
+        return Err(MisspeltPrincipal { text: principal.to_string(), meant, advice });
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_config::java;
-use quorate_controller::__private::check_principal;
+use quorate_controller::__private::{check_principal, check_subject};
 use quorate_kafka_node::controller::AccessGuard;
 use quorate_metadata::MetadataImage;
 use quorate_metadata::authorizer::{AuthorizerConfig, Principal};
@@ -103,7 +103,7 @@ fn parse_super_users(settings: &Settings) -> Result<BTreeSet<Principal>, Setting
         .map(java::trim)
         .filter(|text| !text.is_empty())
         .map(|text| {
-            let principal =
+            let principal: Principal =
                 text.parse().map_err(|problem| settings.setting_error(SUPER_USERS, problem))?;
             check_principal(&principal).map_err(|problem| {
                 settings.setting_error(
@@ -111,9 +111,37 @@ fn parse_super_users(settings: &Settings) -> Result<BTreeSet<Principal>, Setting
                     format!("{problem}, and separate principals with ;"),
                 )
             })?;
+            check_super_user_subject(settings, &principal)?;
             Ok(principal)
         })
         .collect()
+}
+
+/// Refuses a subject that neither a certificate nor a mapping rule of this file can produce.
+fn check_super_user_subject(settings: &Settings, user: &Principal) -> Result<(), SettingsError> {
+    // A broker's rules with `L`, and logins through LDAP, produce keywords in lower case.
+    let is_lower_case = |before: &str| {
+        let keyword = before.rsplit([',', '+']).next().unwrap_or_default();
+        keyword.bytes().all(|letter| letter.is_ascii_lowercase())
+    };
+    let has_lower_case_keywords = user.name.rsplit('=').skip(1).all(is_lower_case);
+
+    // A rule has the form `RULE:pattern/replacement/`.
+    let writes_separators = |rule: &str| {
+        rule.rsplit('/').nth(1).is_some_and(|replacement| replacement.contains(['=', ',', ' ']))
+    };
+    let has_own_form = (settings.entries.iter())
+        .filter(|(key, _)| key.ends_with("ssl.principal.mapping.rules"))
+        .any(|(_, entry)| entry.value.split("RULE:").any(writes_separators));
+
+    if user.kind != "User" || has_lower_case_keywords || has_own_form {
+        return Ok(());
+    }
+    check_subject(&user.name).map_err(|problem| {
+        let advice = "write each backslash twice here; if the mapping rules of a broker produce this \
+                      name, set them in this file too";
+        settings.setting_error(SUPER_USERS, format!("{problem}; {advice}"))
+    })
 }
 
 #[cfg(test)]
@@ -159,6 +187,24 @@ mod tests {
         ] {
             let error = read(text).unwrap_err().to_string();
             assert!(error.starts_with(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_super_user_may_be_a_name_that_mapping_rules_or_sasl_produce() {
+        let common = "ssl.principal.mapping.rules=RULE:^CN=([^,]+),OU=ops$/$1/L,DEFAULT";
+        let spaced = "listener.name.a.ssl.principal.mapping.rules=RULE:^(CN=.*),(O=.*)$/$1, $2/";
+        for (user, rules, is_accepted) in [
+            ("uid=Ann,ou=people", "", true),
+            ("tenant=a", "", true),
+            ("CN=a, O=b", spaced, true),
+            ("CN=a, O=b", common, false),
+            ("CN=a, O=b", "", false),
+        ] {
+            let text = format!(
+                "{SUPER_USERS}=User:{user}\n{rules}\n{AUTHORIZER_CLASS_NAME}={STANDARD_AUTHORIZER}"
+            );
+            assert_eq!(read(&text).is_ok(), is_accepted, "{user} with {rules}");
         }
     }
 
