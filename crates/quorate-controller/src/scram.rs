@@ -100,8 +100,8 @@ fn check_credential_changes<'a>(
 
     // A duplicate user is rejected as such, regardless of the password.
     for result in checked.values_mut() {
-        if let Ok(CredentialChange::Set(_, upsertion)) = result
-            && let Err(error) = check_salted_password(&upsertion.salted_password)
+        if let Ok(CredentialChange::Set(hash, upsertion)) = result
+            && let Err(error) = check_salted_password(*hash, &upsertion.salted_password)
         {
             *result = Err(error);
         }
@@ -153,10 +153,12 @@ fn check_iterations(iterations: i32) -> Result<(), ApiError> {
     Err(ApiError::new(ErrorCode::UnacceptableCredential, message))
 }
 
-/// Rejects an empty password, for which Kafka responds with UNKNOWN_SERVER_ERROR.
-fn check_salted_password(salted: &[u8]) -> Result<(), ApiError> {
-    if salted.is_empty() {
-        let message = "Salted password must not be empty";
+/// Rejects a value that no password hashes to. It would replace a credential that works by one with
+/// which nobody can log in.
+fn check_salted_password(hash: ScramHash, salted: &[u8]) -> Result<(), ApiError> {
+    let expected = hash.output_len();
+    if salted.len() != expected {
+        let message = format!("Salted password must have {expected} bytes for this mechanism");
         return Err(ApiError::new(ErrorCode::UnacceptableCredential, message));
     }
     Ok(())

@@ -36,6 +36,14 @@ impl ScramHash {
         all.into_iter().find(|hash| mechanism == (*hash).into())
     }
 
+    /// The length of a hash in bytes, and so that of a salted password.
+    pub fn output_len(self) -> usize {
+        match self {
+            ScramHash::Sha256 => 32,
+            ScramHash::Sha512 => 64,
+        }
+    }
+
     /// H(bytes)
     pub(crate) fn hash(self, bytes: &[u8]) -> Vec<u8> {
         match self {

@@ -4,6 +4,7 @@ from ..pair import Case
 
 MECHANISMS = [1, 1, 1, 2, 2, 2, 0, 3, -1]
 ITERATIONS = [4096, 4096, 4096, 8192, 16384, 16385, 4095, 0, -1, 2147483647]
+HASH_BYTES = {1: 32, 2: 64}
 USERS = 8
 
 
@@ -27,10 +28,13 @@ class Scram:
             if rng.random() < 0.3:
                 changes["deletions"].append({"name": name, "mechanism": mechanism})
             if rng.random() < 0.75:
-                salt, password = (bytes(rng.choice([0, 1, 16, 16, 16, 300])) for _ in range(2))
+                salt = bytes(rng.choice([0, 1, 16, 16, 16, 300]))
+                mechanism = mechanism if rng.random() < 0.8 else 3 - mechanism
+                # Kafka stores a hash of any other length too, which quorate refuses on purpose.
+                password = bytes(HASH_BYTES.get(mechanism, 16) if rng.random() < 0.85 else 0)
                 changes["upsertions"].append({
                     "name": name,
-                    "mechanism": mechanism if rng.random() < 0.8 else 3 - mechanism,
+                    "mechanism": mechanism,
                     "iterations": rng.choice(ITERATIONS),
                     "salt": salt,
                     "saltedPassword": password,

@@ -94,6 +94,10 @@ fn parse_scram_credential(
         ),
     };
 
+    if salted.len() != hash.output_len() {
+        bail!("saltedpassword must have {} bytes for {name}, before base64", hash.output_len());
+    }
+
     let credential = hash.credential_from_salted_password(&salted, &salt, iterations);
     Ok(UserScramCredentialRecord::new(user, hash.into(), &credential))
 }
@@ -206,6 +210,8 @@ mod tests {
             "SCRAM-SHA-256=[name=a,password=secret,iterations=1]",
             "SCRAM-SHA-256=[name=a,password=secret,iterations=20000]",
             "SCRAM-SHA-256=[name=a,saltedpassword=c2VjcmV0]",
+            "SCRAM-SHA-256=[name=a,saltedpassword=c2VjcmV0,salt=N3E=]",
+            "SCRAM-SHA-512=[name=a,saltedpassword=tEYlW3TzKxwsKJZwKSazurRPvGmsgKPpFpv+srzn7rI=,salt=N3E=]",
             "SCRAM-SHA-256=[name=a,password=secret,salt=x]",
             "SCRAM-SHA-256=[name=a,password=secret,more=b]",
             "SCRAM-SHA-256=[name=a,,password=secret]",

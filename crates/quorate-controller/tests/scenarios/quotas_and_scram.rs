@@ -217,7 +217,13 @@ fn each_user_is_checked_independently() {
             with("many", |upsertion| upsertion.iterations = 16_385),
             with("none", |upsertion| upsertion.salted_password.clear()),
             with("odd", |upsertion| upsertion.mechanism = 3),
-            with("long", |upsertion| upsertion.mechanism = 2),
+            with("long", |upsertion| {
+                upsertion.mechanism = 2;
+                upsertion.salted_password = vec![7; 64].into();
+            }),
+            with("too long", |upsertion| upsertion.salted_password = vec![7; 64].into()),
+            with("too short", |upsertion| upsertion.mechanism = 2),
+            with("unhashed", |upsertion| upsertion.salted_password = "pencil".into()),
             with("carol", |_| {}),
             with("twice", |upsertion| upsertion.salted_password.clear()),
             with("twice", |_| {}),
@@ -234,7 +240,10 @@ fn each_user_is_checked_independently() {
         ("nobody", ErrorCode::ResourceNotFound),
         ("none", ErrorCode::UnacceptableCredential),
         ("odd", ErrorCode::UnsupportedSaslMechanism),
+        ("too long", ErrorCode::UnacceptableCredential),
+        ("too short", ErrorCode::UnacceptableCredential),
         ("twice", ErrorCode::DuplicateResource),
+        ("unhashed", ErrorCode::UnacceptableCredential),
     ];
     assert_eq!(results, expected.map(|(user, code)| (user.to_string(), code)));
     let scram_of = |user: &str| cluster.image().scram().get(ScramMechanism::SHA_256, user);

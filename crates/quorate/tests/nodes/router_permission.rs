@@ -100,7 +100,7 @@ async fn store_secrets(admin: &Client, password: &str) {
         mechanism: 1,
         iterations: 4096,
         salt: "salt".into(),
-        salted_password: password.as_bytes().to_vec().into(),
+        salted_password: format!("{password:32}").into(),
         ..Default::default()
     }];
     admin
