@@ -128,10 +128,13 @@ pub fn check_dynamic_config(
     value: &str,
     scope: DynamicScope,
 ) -> Result<(), IgnoredConfig> {
-    check_definition(name, value, scope)?;
     if config_key(Scope::File, name).is_some() {
         return Err(IgnoredConfig::ReadOnly);
     }
+    if broker_config_type(name).is_none() {
+        return Ok(());
+    }
+    check_definition(name, value, scope)?;
 
     match strip_listener_prefix(name).unwrap_or(name) {
         MAX_CONNECTIONS | MAX_CONNECTION_CREATION_RATE if java::parse_int(value) == Some(0) => {
@@ -220,6 +223,14 @@ fn is_valid_dynamic_value(key: &ConfigKey, value: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Kafka 4.4.1-rc1 has this key, and applies it to a listener of all brokers.
+    #[test]
+    fn an_unknown_key_of_a_listener_may_be_set_for_the_whole_cluster() {
+        let check = |key| check_dynamic_config(key, "131072", DynamicScope::ClusterWide);
+        assert_eq!(check("listener.name.a.ssl.max.net.write.buffer.bytes"), Ok(()));
+        assert_eq!(check("listener.name.a.ssl.keystore.type"), Err(IgnoredConfig::NotPerBroker));
+    }
 
     /// The expected results are those of a stock controller.
     #[test]

@@ -177,7 +177,7 @@ pub mod __private {
     pub use crate::configuration::is_sensitive_config;
     pub use crate::configuration::{
         DescribeConfigsContext, ROOT_LOGGER, TopicConfigResolver, alter_broker_loggers,
-        describe_configs, is_sasl_key, is_tls_key,
+        describe_configs, is_known_security_key, is_tls_key,
     };
     pub use crate::delegation_tokens::{MAX_TOKEN_PRINCIPAL_BYTES, find_token_id, token_secret};
     pub use crate::features::{

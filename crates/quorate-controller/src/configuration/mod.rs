@@ -22,6 +22,6 @@ pub use describe_node_configs::{NodeSetting, is_sensitive_config};
 pub use effective_config::TopicConfigResolver;
 pub(crate) use effective_config::{ConfigSource, static_min_insync_replicas};
 pub use loggers::{LogLevel, Loggers, ROOT_LOGGER, alter_broker_loggers};
-pub use static_only_keys::{is_sasl_key, is_tls_key};
+pub use static_only_keys::{is_known_security_key, is_tls_key};
 pub use topic_config_keys::TopicConfigKeys;
 pub(crate) use validate_configs::{CONFIG_BYTES_PER_BUDGET_UNIT, check_configs, check_key_count};

@@ -4,6 +4,7 @@
 //! Kafka's brokers apply dynamic TLS and SASL settings, and forward each such change to the
 //! controller. So these settings are accepted for a registered broker.
 
+use quorate_config::node::broker_config_type;
 use quorate_metadata::{ConfigKind, ConfigResource, MetadataImage};
 use quorate_types::{ErrorCode, NodeId};
 
@@ -28,10 +29,16 @@ pub fn is_tls_key(key: &str) -> bool {
 
 /// Whether a key is a SASL setting: `sasl.*`, also after `listener.name.<listener>.` and a
 /// mechanism.
-pub fn is_sasl_key(key: &str) -> bool {
+fn is_sasl_key(key: &str) -> bool {
     let of_listener = key.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.'));
     let is_of_mechanism = of_listener.is_some_and(|(_, key)| key.contains(".sasl."));
     is_of_mechanism || of_listener.map_or(key, |(_, key)| key).starts_with("sasl.")
+}
+
+/// Whether a key is a TLS or SASL setting that quorate knows. Another key may belong to a plugin or
+/// to a later Kafka, whose brokers may apply it for the whole cluster.
+pub fn is_known_security_key(key: &str) -> bool {
+    (is_tls_key(key) || is_sasl_key(key)) && broker_config_type(key).is_some()
 }
 
 /// Rejects new values of static-only keys for a node that exists, or for all nodes. Old values can
@@ -56,7 +63,7 @@ pub(super) fn reject_static_only_keys(
 
         let reason = if START_ONLY_KEYS.contains(&key.as_str()) {
             "set it in the configuration of each node, and restart them"
-        } else if is_broker || !(is_tls_key(key) || is_sasl_key(key)) {
+        } else if is_broker || !is_known_security_key(key) {
             continue;
         } else if resource.name.is_empty() {
             "no node applies TLS or SASL settings that are set for the whole cluster"

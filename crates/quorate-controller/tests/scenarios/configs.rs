@@ -613,6 +613,20 @@ fn tls_and_sasl_settings_can_be_changed_only_for_brokers() {
     }
 }
 
+/// The first key is one of Kafka 4.4.1-rc1, whose brokers apply it for the whole cluster.
+#[test]
+fn an_unknown_tls_or_sasl_key_is_stored_like_any_unknown_key() {
+    let mut cluster = TestController::new();
+    cluster.start_brokers(1);
+
+    for key in ["ssl.max.net.write.buffer.bytes", "listener.name.a.ssl.new.key", "sasl.new.key"] {
+        for name in ["", "1", "3000"] {
+            let error = cluster.alter_configs((BROKER, name), &[(0, key, Some("131072"))]);
+            assert_eq!(error, NoError, "{key} of {name:?}");
+        }
+    }
+}
+
 #[test]
 fn a_protection_that_nodes_read_only_at_their_start_is_not_stored() {
     let mut cluster = cluster_with_topic();

@@ -3,7 +3,7 @@
 use quorate_broker::cache::{ClientContext, find_coordinator};
 use quorate_controller::__private::{
     DescribeConfigsContext, cluster_authorization_error, describe_acls, describe_configs,
-    is_sasl_key, is_tls_key, no_authorizer_error, required_cluster_operation,
+    is_known_security_key, no_authorizer_error, required_cluster_operation,
 };
 use quorate_controller::ApiError;
 use quorate_metadata::authorizer::{CLUSTER_NAME, Principal};
@@ -94,22 +94,20 @@ fn reject_security_change(request: &ClientRequest, decoded: &Request) -> Option<
         ConfigKind(kind) == ConfigKind::BROKER && name.parse() == Ok(request.router.node.0)
     };
 
-    let is_static_only = |key: &str| is_tls_key(key) || is_sasl_key(key);
-
     let key = match decoded {
         Request::IncrementalAlterConfigs(body) => body
             .resources
             .iter()
             .filter(|resource| is_this_broker(resource.resource_type, &resource.resource_name))
             .flat_map(|resource| &resource.configs)
-            .find(|config| config.config_operation != DELETE && is_static_only(&config.name))
+            .find(|config| config.config_operation != DELETE && is_known_security_key(&config.name))
             .map(|config| &config.name),
         Request::AlterConfigs(body) => body
             .resources
             .iter()
             .filter(|resource| is_this_broker(resource.resource_type, &resource.resource_name))
             .flat_map(|resource| &resource.configs)
-            .find(|config| is_static_only(&config.name))
+            .find(|config| is_known_security_key(&config.name))
             .map(|config| &config.name),
         _ => None,
     }?;
