@@ -68,7 +68,7 @@ ACLS = [
     *[(f"denied-{n}", "User:alice", "*", ALLOW) for n, _ in _RULES],
 ]
 
-# The topics of the rules that Kafka before 4.4.1 ignores, because it compares hosts as text.
+# The topics of the rules that Kafka up to 4.4.0 ignores, because it compares hosts as text.
 RESPELLED_TOPICS = {f"{kind}-{HOSTS.index('127.0.005.1')}" for kind in ("allowed", "denied")}
 
 # (entity, key, value). The name `None` stands for the default entity.

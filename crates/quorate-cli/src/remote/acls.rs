@@ -297,7 +297,7 @@ fn check_spelling(principal: &Principal) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The only spelling of an address that brokers before Kafka 4.4.1 match, such as `0:0:0:0:0:0:0:1`
+/// The only spelling of an address that brokers up to Kafka 4.4.0 match, such as `0:0:0:0:0:0:0:1`
 /// for `::1`. `None` if no client can match the text.
 fn canonical_host(text: &str) -> Option<String> {
     if text == "*" || CidrRange::parse(text).is_some() {

@@ -1,8 +1,8 @@
 //! Compares the host of an ACL with the address of a client.
 //!
 //! One address has many spellings, and a rule must not depend on the one that its author chose. As
-//! in Kafka 4.4.1, `::1` equals `0:0:0:0:0:0:0:1`, and both `::ffff:10.0.0.1` and `010.0.0.1` equal
-//! `10.0.0.1`. The interface in `fe80::1%eth0` is ignored. Host names are never resolved.
+//! in Kafka 4.4.1-rc1, `::1` equals `0:0:0:0:0:0:0:1`, and both `::ffff:10.0.0.1` and `010.0.0.1`
+//! equal `10.0.0.1`. The interface in `fe80::1%eth0` is ignored. Host names are never resolved.
 
 use std::net::IpAddr;
 
