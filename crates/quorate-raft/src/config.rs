@@ -49,8 +49,8 @@ pub struct Config {
     /// if your transport has its own timeouts, and reports the end of every request.
     pub times_out_requests: bool,
     /// Whether an only voter with an empty log waits for
-    /// [`Raft::allow_first_election`](crate::Raft::allow_first_election) before it leads. The driver
-    /// can then check that the cluster does not exist already. The default is `false`.
+    /// [`Raft::allow_first_election`](crate::Raft::allow_first_election) before it leads. The
+    /// driver can then check that the cluster does not exist already. The default is `false`.
     pub defers_first_election: bool,
     /// The delay before a peer that has failed is tried again.
     pub retry_backoff: Duration,

@@ -98,8 +98,8 @@ pub(crate) fn check_tables_enabled(
     Err(TablesDisabled::NotFinalized)
 }
 
-/// The periodic task that finalizes the first levels of quorate's features. Returns the delay of its
-/// next run, if any.
+/// The periodic task that finalizes the first levels of quorate's features. Returns the delay of
+/// its next run, if any.
 pub(crate) fn finalize_first_levels(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,

@@ -477,8 +477,8 @@ impl ControllerNode {
         self.check_first_levels();
     }
 
-    /// Checks at once whether a first level can be finalized. Called when the published metadata changes,
-    /// and when this controller becomes active.
+    /// Checks at once whether a first level can be finalized. Called when the published metadata
+    /// changes, and when this controller becomes active.
     fn check_first_levels(&mut self) {
         if self.is_stopping {
             return;

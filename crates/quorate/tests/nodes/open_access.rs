@@ -33,7 +33,7 @@ const CLUSTER_ID: &str = "q7Rk2mVxTQOa5nJc8LwZ1g";
 const MARKER: &str = "quorate.safe.defaults";
 
 /// The markers of a new cluster, of one that 0.2.0 has created, and of one that Kafka has created.
-const NEW: Option<&str> = Some("2");
+const NEW: Option<&str> = Some("3");
 const OF_0_2: Option<&str> = Some("1");
 const OF_KAFKA: Option<&str> = None;
 const MARKERS: [Option<&str>; 3] = [NEW, OF_0_2, OF_KAFKA];
