@@ -354,6 +354,14 @@ fn the_metadata_and_the_contents_and_names_of_files_are_escaped() {
     controller.terminate();
     findings.check("the log", &controller.log());
 
+    // Without the consent, `info` names the registered broker's host.
+    let closed = format!("{}log.dirs={ESCAPED_ATTACK}\n", standalone_properties(1, port));
+    fs::write(path.join("closed.properties"), closed).unwrap();
+    findings.run(path, "info -c closed.properties");
+    let info = run_quorate(path, &["info", "-c", "closed.properties"]);
+    assert!(String::from_utf8(info.stdout).unwrap().contains("anybody who reaches broker"));
+    assert_eq!(info.status.code(), Some(1));
+
     // The copy of the segment has a hostile name, and a damaged end.
     let segment = format!("{data}/__cluster_metadata-0/00000000000000000000.log");
     let damaged = [fs::read(path.join(&segment)).unwrap(), ATTACK.into()].concat();
