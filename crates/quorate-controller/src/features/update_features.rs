@@ -198,6 +198,13 @@ fn check_feature_update(
         return reject("Only a cluster with a store, a manager or shards has this feature.");
     }
 
+    // The first of these features also fixes the program's level, at which every node must run.
+    if name == Features::VERSION && !quorate_version::has_program_level(image) {
+        let program_level = proposed.get(Features::PROGRAM).copied().unwrap_or(1);
+        check_program_support(controller, image, &voters, program_level)
+            .or_else(|error| reject(&error.to_string()))?;
+    }
+
     // A node that does not support the level could not read the log from then on.
     check_feature_support(controller, image, &voters, name, level)
         .or_else(|error| reject(&error.to_string()))?;

@@ -16,13 +16,16 @@ const MAX_NAMED: usize = 5;
 ///
 /// Controllers that are not `voters` are left out, because they do not block an upgrade.
 pub fn version_notes(image: &MetadataImage, voters: &[NodeId]) -> Vec<String> {
-    if !quorate_version::is_in_use(image) || quorate_version::is_first_program_level_pending(image)
-    {
+    let awaits_tables = image.has_manager() && !image.features().has_tables();
+    if !quorate_version::is_in_use(image) || awaits_tables {
         return Vec::new();
     }
 
+    // An upgraded store must finalize quorate's level first. A new one may wait for a common level.
     let program = note(image, voters, "the program", Features::PROGRAM, image.program_level())
-        .filter(|_| quorate_version::has_program_level(image));
+        .filter(|_| {
+            quorate_version::has_program_level(image) || quorate_version::is_pending(image)
+        });
     let level = image.features().level(Features::VERSION);
     let own = note(image, voters, "quorate", Features::VERSION, level);
     program.into_iter().chain(own).collect()

@@ -140,6 +140,18 @@ fn a_store_runs_beside_stock_brokers_whichever_registers_first() {
 }
 
 #[test]
+fn a_new_store_without_a_common_program_level_says_so_and_finalizes_nothing() {
+    let mut cluster = new_cluster(ControllerConfig::default());
+    let only_level_2 = (Features::PROGRAM, VersionRange { min: 2, max: 2 });
+    register(&mut cluster, 77, &[&STORE[..3], &[only_level_2]].concat());
+
+    assert!(health(&mut cluster).contains("levels 2-2 on fenced broker 77"));
+    let refusal = update(&mut cluster, Features::VERSION, 1, 1).unwrap();
+    assert!(refusal.contains("broker 77 supports level 2"), "{refusal}");
+    assert_eq!(own_levels(&cluster), []);
+}
+
+#[test]
 fn an_upgraded_store_finalizes_nothing_without_its_operator() {
     let (mut cluster, _) = existing_cluster(1);
     restart_all(&mut cluster, with_two_program_levels());
