@@ -583,7 +583,7 @@ async fn wait_until_at_rest(processes: &Processes, clients: &Clients, counts: [u
 /// Reads each partition completely from each of its replicas. All must have each acknowledged blob
 /// at its offset, and no blob of a writer twice.
 async fn check_acknowledged_blobs(processes: &Processes, clients: &Clients) {
-    for (id, partition) in clients.partitions() {
+    for (id, _) in clients.partitions() {
         // The last put of a stopped writer may still be in flight. This blob is committed after it.
         let image = clients.routes.image();
         let bucket = image.topics().by_id(id.topic).unwrap();
@@ -592,8 +592,21 @@ async fn check_acknowledged_blobs(processes: &Processes, clients: &Clients) {
         timeout(TIMEOUT, put).await.unwrap().unwrap();
 
         let entries = clients.read_latest(id).await;
-        for node in partition.replicas.iter() {
-            clients.wait_for_replica(&processes.address(node.0), id, &entries).await;
+
+        // The balancer may still move a replica, and then its receiver must have the blobs.
+        let replicas = || clients.routes.image().topics().partition(id).unwrap().replicas.clone();
+        let mut checked = Vec::new();
+        while let Some(node) = replicas().iter().copied().find(|node| !checked.contains(node)) {
+            let address = processes.address(node.0);
+            let has_moved = async {
+                while replicas().contains(&node) {
+                    sleep(Duration::from_millis(50)).await;
+                }
+            };
+            tokio::select! {
+                () = clients.wait_for_replica(&address, id, &entries) => checked.push(node),
+                () = has_moved => {}
+            }
         }
 
         let mut offsets = BTreeMap::new();
