@@ -28,6 +28,7 @@ from .security import SecuritySuite
 from .site_files import SiteFilesSuite
 from .static import StaticSuite
 from .status_page import StatusPageSuite
+from .store_level import StoreLevelSuite
 from .takeover import TakeoverSuite
 from .tenant_limits import TenantLimitsSuite
 from .tools import ToolsSuite
@@ -41,5 +42,5 @@ SUITES = [
     RecordsSuite, RebalanceSuite, MonitoringSuite, StatusPageSuite, VerdictsSuite, FilesSuite, TortureSuite,
     AttackSuite, BatchesSuite, LinearizabilitySuite, UpgradesSuite, SiteFilesSuite, KubernetesSuite,
     KubernetesTenantsSuite, TakeoverSuite, LostDisksSuite, PowerFailuresSuite, DrainsSuite, TenantLimitsSuite,
-    SecureGuidesSuite,
+    SecureGuidesSuite, StoreLevelSuite,
 ]  # fmt: skip
