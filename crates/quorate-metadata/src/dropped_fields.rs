@@ -16,6 +16,9 @@ use serde_json::{Value, json};
 /// The bytes that one check may decode again. It runs on the controller's event loop.
 const MAX_PROBED_BYTES: usize = 8 << 20;
 
+/// More places than the structs of a value have, so that only the keys of a map reach this number.
+const MAX_EXACT_PROBES: usize = 32;
+
 /// Decodes JSON as the user's type, and encodes it again.
 pub(crate) type Reencode = fn(&[u8]) -> serde_json::Result<Vec<u8>>;
 
@@ -132,7 +135,7 @@ struct Probe<'a> {
     stored: &'a Value,
     known: &'a Value,
     reencode: Reencode,
-    /// By the name of the field, so that many items of one type need one probe.
+    /// By the place of the field, so that many items of one type need one probe.
     results: BTreeMap<(String, Nonsense), bool>,
     max_results: usize,
 }
@@ -160,8 +163,16 @@ impl Probe<'_> {
 
     /// Whether nonsense at `pointer` changes what the type decodes; `None` after too many probes.
     fn notices(&mut self, pointer: &str, nonsense: Nonsense) -> Option<bool> {
-        let name = pointer.rsplit('/').find(|name| name.parse::<usize>().is_err());
-        let key = (name.unwrap_or_default().to_owned(), nonsense);
+        // The items of a list have one type. So have the values of a map, but their keys look like
+        // the names of fields. Only after many probes does the last name stand for its whole path.
+        let mut names = pointer.rsplit('/').filter(|name| name.parse::<usize>().is_err());
+        let place = if self.results.len() < MAX_EXACT_PROBES.min(self.max_results / 2) {
+            names.map(|name| format!("{name}/")).collect()
+        } else {
+            names.next().unwrap_or_default().to_owned()
+        };
+
+        let key = (place, nonsense);
         if self.results.contains_key(&key) || self.results.len() >= self.max_results {
             return self.results.get(&key).copied();
         }

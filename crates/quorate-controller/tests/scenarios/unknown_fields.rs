@@ -339,3 +339,22 @@ fn a_field_that_accepts_anything_hides_no_other_field() {
 
     assert_refused::<Lax>(json!({"newer": 1}), json!({}), "/newer");
 }
+
+#[test]
+fn a_computed_field_hides_no_field_of_the_same_name_elsewhere() {
+    #[derive(Serialize, Deserialize)]
+    struct Team {
+        #[serde(skip_deserializing)]
+        owner: Option<User>,
+        project: Project,
+    }
+
+    #[derive(Serialize, Deserialize)]
+    struct Project {
+        owner: User,
+    }
+
+    let stored = json!({"owner": bob(), "project": {"owner": admin_ann()}});
+    let new = json!({"project": {"owner": bob()}});
+    assert_refused::<Team>(stored, new, "/project/owner/is_admin");
+}
