@@ -121,9 +121,8 @@ fn a_subject_in_the_form_of_another_tool_is_refused_without_a_guess() {
     assert_eq!(accepted, []);
 }
 
-/// The expected values are those of Java's `X500Principal::getName`, which Kafka uses.
-#[test]
-fn the_principal_of_a_certificate_is_printed_in_the_form_that_an_acl_needs() {
+/// Three running controllers that check ACLs, and for which the test is a super user.
+fn start_with_authorizer() -> ProcessCluster {
     let mut cluster = ProcessCluster::new(true);
     add_settings(
         &cluster,
@@ -131,6 +130,13 @@ fn the_principal_of_a_certificate_is_printed_in_the_form_that_an_acl_needs() {
          super.users=User:ANONYMOUS\n",
     );
     (1..=3).for_each(|id| cluster.start(id));
+    cluster
+}
+
+/// The expected values are those of Java's `X500Principal::getName`, which Kafka uses.
+#[test]
+fn the_principal_of_a_certificate_is_printed_in_the_form_that_an_acl_needs() {
+    let cluster = start_with_authorizer();
     let deny = |principal: &str, options: &[&str]| {
         let add = ["acls", "add", "--deny", "--operation", "All", "--cluster", "--principal"];
         cluster.run(&[&add[..], &[principal], options].concat())
@@ -159,13 +165,7 @@ fn the_principal_of_a_certificate_is_printed_in_the_form_that_an_acl_needs() {
 
 #[test]
 fn the_steps_of_the_guides_work_at_the_controllers() {
-    let mut cluster = ProcessCluster::new(true);
-    add_settings(
-        &cluster,
-        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
-         super.users=User:ANONYMOUS\n",
-    );
-    (1..=3).for_each(|id| cluster.start(id));
+    let cluster = start_with_authorizer();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let _broker = start_broker(&cluster, 5, &runtime);
 
