@@ -38,7 +38,8 @@ pub enum ControllerTask {
     MaintainShards,
     /// Begins a plan of the balancer, or starts its moves of shards and leaders.
     Balance,
-    /// Finalizes the feature for tables as soon as all nodes support it.
+    /// Finalizes the feature for tables, and in a new cluster `quorate.version`, as soon as all
+    /// nodes support them.
     EnableTables,
     /// Forgets the calls of a manager that no client retries any more.
     ExpireManagerCalls,
