@@ -217,19 +217,15 @@ impl<'a> PartitionChangeBuilder<'a> {
 
         // A member that leaves the ISR with this change still has all committed records.
         // A removed replica that returns from a crash is usually as good, and must not be deleted.
-        let is_complete = |node| {
-            let is_eligible = self.target_elr.contains(&node) || self.partition.is_in_isr(node);
-            let is_worth_keeping = self.target_removing.contains(&node)
-                && (is_eligible
-                    || self.partition.is_in_elr(node)
-                    || is_returning(active, self.partition, node));
+        let has_copy = |node| {
             self.target_isr.contains(&node)
-                || is_worth_keeping
-                || (rules.elr_enabled && is_eligible && self.unclean_shutdown_replica != Some(node))
+                || self.partition.is_in_isr(node)
+                || self.partition.is_in_elr(node)
+                || is_returning(active, self.partition, node)
         };
         let required = required_in_isr(&replicas, &self.target_adding, &self.target_removing);
         if required.iter().all(|node| isr.contains(node))
-            && !leaves_too_few(&replicas, &self.target_removing, rules.min_isr, is_complete)
+            && !leaves_too_few(&replicas, &isr, rules.min_isr, &self.target_removing, has_copy)
         {
             self.target_isr = isr;
             self.target_replicas = Cow::Owned(replicas);
@@ -471,16 +467,18 @@ fn required_in_isr<'a>(
     if adding.len() < removing.len() { target } else { adding }
 }
 
-/// Whether `removed` has a replica with all committed records, and `remaining` has fewer of those
-/// than a commit needs. One failed disk could then lose acknowledged records.
+/// Whether a `removed` replica has a copy of the committed records, and fewer of the `remaining`
+/// ones are in sync than a commit needs. One failed disk could then lose acknowledged records. A
+/// remaining member of the ELR does not count, because it may be dead for good.
 pub(super) fn leaves_too_few(
     remaining: &[NodeId],
-    removed: &[NodeId],
+    isr: &[NodeId],
     min_isr: usize,
-    is_complete: impl Fn(NodeId) -> bool,
+    removed: &[NodeId],
+    has_copy: impl Fn(NodeId) -> bool,
 ) -> bool {
-    let count = |nodes: &[NodeId]| nodes.iter().filter(|node| is_complete(**node)).count();
-    count(removed) > 0 && count(remaining) < min_isr.min(remaining.len())
+    let in_sync = remaining.iter().filter(|node| isr.contains(node)).count();
+    in_sync < min_isr.min(remaining.len()) && removed.iter().any(|node| has_copy(*node))
 }
 
 /// The replicas that the partition's reassignment waits for.
@@ -489,10 +487,12 @@ pub(crate) fn awaited_replicas(partition: &Partition, min_isr: usize) -> NodeLis
     let lagging = |nodes: &[NodeId]| -> NodeList {
         nodes.iter().copied().filter(|node| !partition.is_in_isr(*node)).collect()
     };
-    let is_complete = |node| partition.is_in_isr(node) || partition.is_in_elr(node);
+    let has_copy = |node| partition.is_in_isr(node) || partition.is_in_elr(node);
 
     let required = lagging(required_in_isr(&target, &partition.adding, &partition.removing));
-    if required.is_empty() && leaves_too_few(&target, &partition.removing, min_isr, is_complete) {
+    if required.is_empty()
+        && leaves_too_few(&target, &partition.isr, min_isr, &partition.removing, has_copy)
+    {
         return lagging(&target);
     }
     required

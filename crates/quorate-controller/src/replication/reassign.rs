@@ -279,13 +279,13 @@ fn cancel_reassignment<'a>(
         }
     }
 
-    let is_complete = |node| before.is_in_isr(node) || before.is_in_elr(node);
+    let has_copy = |node| before.is_in_isr(node) || before.is_in_elr(node);
     if rules.election != Election::Unclean
-        && leaves_too_few(&replicas, &before.adding, rules.min_isr, is_complete)
+        && leaves_too_few(&replicas, &isr, rules.min_isr, &before.adding, has_copy)
     {
         return reject(
-            "without the added replicas, fewer than min.insync.replicas would have all committed \
-             records; let a previous replica catch up first",
+            "without the added replicas, fewer than min.insync.replicas would be in sync; \
+             let a previous replica catch up first",
         );
     }
 

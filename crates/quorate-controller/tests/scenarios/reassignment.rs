@@ -285,6 +285,21 @@ fn a_crash_of_the_removed_replica_does_not_end_a_move_that_needs_its_copy() {
 }
 
 #[test]
+fn a_dead_member_of_the_elr_does_not_count_for_the_end_of_a_move() {
+    let mut cluster = TestController::with_brokers(4);
+    cluster.create_topic_with_configs("t", &[&[1, 2, 3]], &[("min.insync.replicas", "2")]);
+    [3, 2].into_iter().for_each(|follower| cluster.fence_broker(follower));
+    assert_eq!(reassign_partition(&mut cluster, "t", Some(&[4, 2, 3])), NoError);
+
+    assert_eq!(set_isr(&mut cluster, "t", &[1, 4]), NoError);
+    assert_eq!(cluster.partition_state("t"), "1 [1,4]");
+
+    cluster.unfence_broker(2);
+    assert_eq!(set_isr(&mut cluster, "t", &[1, 4, 2]), ErrorCode::NewLeaderElected);
+    assert_eq!(cluster.partition_state("t"), "4 [4,2]");
+}
+
+#[test]
 fn a_move_does_not_end_with_fewer_complete_replicas_than_the_minimum() {
     let mut cluster = move_with_two_copies();
     cluster.register_broker(1);

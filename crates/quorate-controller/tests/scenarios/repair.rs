@@ -496,6 +496,20 @@ fn two_unregistered_brokers_are_replaced_one_after_the_other() {
 }
 
 #[test]
+fn two_dead_followers_in_the_elr_are_replaced_together() {
+    let mut site = Site::new(5);
+    site.cluster.set_topic_config("t", "min.insync.replicas", "3");
+    for follower in [2, 3] {
+        site.cluster.fence_broker(follower);
+        site.mark(follower, Some("drain"));
+    }
+    assert_eq!(site.cluster.partition_state("t"), "1 [1] elr [2,3]");
+
+    site.run_and_copy(10);
+    site.expect("1 4 5");
+}
+
+#[test]
 fn each_partition_keeps_its_racks_although_the_right_receiver_is_busy_or_restarts() {
     let racks = ["a", "b", "c", "a", "b", "c"];
     let mut site = Site::empty(Plugins::default(), &racks);
