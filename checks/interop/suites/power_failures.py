@@ -17,6 +17,8 @@ from harness.releases import build_previous_release
 from harness.steps import check, step
 from harness.topic_admin import TopicAdmin
 
+from .security import PLAIN
+
 PARTITIONS = int(os.environ.get("QUORATE_INTEROP_PARTITIONS", "1000"))
 
 # A broker needs an open file for each replica, so more than 15,000 partitions get more than three brokers.
@@ -185,6 +187,50 @@ class PowerFailuresSuite:
 
         self.restart_controller(self.context.quorate)
         self.wait_until_healthy()
+
+    @step("with SASL, one command ends the pause after a recovery from the brokers' logs", needs=["start"])
+    def recovery_with_sasl(self):
+        self.lose_last_batch("recovered")
+        controller = self.quorum.node
+        controller.server.kill()
+        shutil.rmtree(controller.log_dir)
+
+        sources = [str(broker.log_dirs[0]) for broker in self.brokers.values()]
+        recover = [str(self.context.quorate), "recover", "--config", str(controller.properties), "--from", *sources]
+        code, plan = procs.run(recover)
+        check(code == 0 and "PARTITIONS PAUSE" in plan and "--broker-config" in plan, plan)
+        code, out = procs.run([*recover, "--execute"])
+        check(code == 0, out)
+
+        login = f'{PLAIN} required username="admin" password="pw"'
+        originals = {broker.properties: broker.properties.read_text() for broker in self.brokers.values()}
+        entries = {
+            "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PLAINTEXT:SASL_PLAINTEXT",
+            "inter.broker.listener.name": "PLAINTEXT",
+            "sasl.enabled.mechanisms": "PLAIN",
+            "sasl.mechanism.inter.broker.protocol": "PLAIN",
+            "listener.name.plaintext.plain.sasl.jaas.config": f'{login} user_admin="pw";',
+        }
+        for path in originals:
+            add_entries(path, entries)
+        controller.start()
+        self.start_brokers(*BROKERS)
+        self.wait_for_health("needs an operator, because the controller cannot read")
+
+        client = self.context.directory("sasl") / "client.properties"
+        add_entries(
+            client, {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN", "sasl.jaas.config": f"{login};"}
+        )
+        self.quorate(1, "topics elect --execute")
+        out = self.quorate(0, f"topics elect --execute --broker-config {client}")
+        check(f"recovered-0: broker {FOLLOWER} wins, and has all" in out, out[-2000:])
+
+        for path, text in originals.items():
+            path.write_text(text)
+        for broker in self.brokers.values():
+            broker.server.terminate(WAIT_SECONDS)
+            broker.server.start().wait_for(StockBroker.STARTED, WAIT_SECONDS)
+        return self.check_ends({"recovered": 2 * BATCH})
 
     @step(
         "with mutual TLS, health names the unreadable brokers, and a certificate makes them readable", needs=["start"]

@@ -32,6 +32,8 @@ pub struct RecoveryReport {
     /// The registered brokers whose storages were empty, or not among the sources. Each may have
     /// had newer metadata.
     pub missing_brokers: Vec<NodeId>,
+    /// Whether the sources include a majority of several voters, so that the ISRs are kept.
+    pub is_complete: bool,
     /// The delay of the repair of replicas, if the recovery has switched the repair off.
     pub repair_delay: Option<Duration>,
 }
@@ -74,11 +76,11 @@ pub enum RecoveryError {
 /// owners, and the repair of replicas is switched off if the source had it on. A broker does not
 /// delete a replica that the recovered metadata lacks, but removes it as `Unknown`.
 ///
-/// A lost change may have removed a replica from an ISR. So a partition keeps its ISR only if the
-/// sources include all its brokers, or a majority of several voters. Any other partition with
-/// several replicas waits until all of them have reported their logs, and the highest epoch and end
-/// wins. If a broker is gone, or its storage reports no logs, an operator must elect a replica with
-/// ElectReplicas or ElectLeaders.
+/// A lost change may have removed a replica from an ISR. So the ISRs are kept only if the sources
+/// include a majority of several voters. Otherwise each partition with several replicas waits until
+/// all of them have reported their logs, and a log that contains the others wins. If a broker is
+/// gone, its storage reports no logs, or the logs have diverged, an operator must elect a replica
+/// with ElectReplicas or ElectLeaders.
 ///
 /// With eligible leader replicas (ELR), each ISR that is kept becomes the ELR of its partition, so
 /// the first of its brokers that returns from a clean shutdown leads. Without that feature, a
@@ -117,11 +119,10 @@ pub fn recover_cluster(
     let voters = logs.filter(|log| source.voters.contains(log.identity.replica_key()));
     let voters: BTreeSet<NodeId> = voters.map(|log| log.identity.node_id).collect();
     let is_complete = voters.len() >= source.voters.majority().max(2);
-    let is_covered = |node: &NodeId| is_complete || nodes.contains(node);
 
     let point =
         RecoveryPoint { start: survivors.start(), source: source.end, ..Default::default() };
-    let snapshot = recovered_snapshot(&image, &point, is_covered, now).map_err(unusable)?;
+    let snapshot = recovered_snapshot(&image, &point, is_complete, now).map_err(unusable)?;
     let identity = StoredRaft::recover(target, config, &survivors, &snapshot, rng)
         .map_err(RecoveryError::Target)?;
 
@@ -130,6 +131,7 @@ pub fn recover_cluster(
         identity,
         source,
         missing_brokers: brokers.filter(|id| !nodes.contains(id)).collect(),
+        is_complete,
         repair_delay: image.balancer_settings().replace_after,
     })
 }
@@ -158,18 +160,20 @@ fn read_image(survivors: &mut Survivors<'_, impl RaftStorage>) -> Result<Metadat
     Ok(image.clone())
 }
 
-/// A node `is_covered` if it has acted on no record that `source` lacks.
+/// The `source` `is_complete` if it lacks no acknowledged change.
 fn recovered_snapshot(
     source: &MetadataImage,
     point: &RecoveryPoint,
-    is_covered: impl Fn(&NodeId) -> bool,
+    is_complete: bool,
     now: WallTime,
 ) -> Result<Vec<u8>, Cause> {
     let mut recovery = ImageRecovery::begin(source, point)?;
     if source.features().is_elr_enabled() {
         fence_all_brokers(source, &mut recovery)?;
     }
-    recovery.forget_isrs(|_, partition| !partition.replicas.iter().all(&is_covered))?;
+    if !is_complete {
+        recovery.forget_isrs()?;
+    }
 
     let state = &recovery.finish()?;
     Ok(encode_snapshot(&StateSnapshot { state, end: point.start, last_append_time: now })?)
@@ -210,6 +214,12 @@ impl fmt::Display for RecoveryReport {
         write!(f, "Recovered the metadata of {identity}, whose log ends at {end}. ")?;
         write!(f, "Any later changes are lost. The only voter is now {}.", self.identity)?;
 
+        if !self.is_complete {
+            f.write_str(
+                "\nThe ISRs may be outdated, so each replicated partition waits until all its replicas \
+                 have reported their logs. If one cannot, or the logs have diverged, elect a replica.",
+            )?;
+        }
         for id in &self.missing_brokers {
             write!(
                 f,

@@ -4,7 +4,7 @@
 //! adds what only the full node can do: it replaces an earlier recovery that has missed records.
 //!
 //! The followers of a replaced recovery have served clients. So its changes are kept as far as
-//! acknowledged records depend on them: new topics, ISRs, leaders, registrations of brokers, and
+//! acknowledged records depend on them: new topics, replicas, registrations of brokers, and
 //! the entries of users' tables that belong to new topics or that the chosen source lacks.
 
 use std::collections::BTreeSet;
@@ -25,7 +25,7 @@ use quorate_protocol::records::{
 };
 use quorate_storage::file_names::{INCOMPLETE_MARKER, METADATA_PARTITION_DIR};
 use quorate_storage::{LogFiles, LogSource, RecoveredVote, RepairNote, StorageError};
-use quorate_types::{NodeId, Offset, RecoveryPoint, ReplicaKey, TopicId, VoterSet};
+use quorate_types::{NodeId, Offset, RecoveryPoint, TopicId, VoterSet};
 
 use crate::codec::KafkaCodec;
 
@@ -102,7 +102,7 @@ fn recover_image(
     let mut recovery = ImageRecovery::begin(source, &plan.point)?;
     if let Some(replaced) = replaced {
         let mut merge = RecoveryMerge { plan, source, recovery: &mut recovery };
-        merge.merge_partitions(replaced)?;
+        merge.raise_epochs(replaced)?;
         merge.keep_changes(replaced)?;
         merge.keep_table_entries(replaced)?;
 
@@ -111,31 +111,10 @@ fn recover_image(
         recovery.switch_off_repair(replaced)?;
     }
 
-    // A leader acts only on the records that it has fetched. So a lost change of a partition has
-    // had no effect if no replica has a newer log.
     if !plan.is_complete {
-        let covered = covered_brokers(plan, recovery.image());
-        recovery.forget_isrs(|id, partition| {
-            let mut versions = [source]
-                .into_iter()
-                .chain(replaced)
-                .filter_map(|image| image.topics().partition(id));
-            !partition.replicas.iter().all(|node| covered.contains(node))
-                || versions.any(|version| version.has_unknown_isr())
-        })?;
+        recovery.forget_isrs()?;
     }
     recovery.finish()
-}
-
-/// The brokers that have fetched no record which the recovery lacks.
-fn covered_brokers(plan: &LogContinuation, image: &MetadataImage) -> BTreeSet<NodeId> {
-    // A data node may have the id of a controller, but has a directory of its own.
-    let is_broker = |owner: &&ReplicaKey| {
-        let broker = image.broker(owner.id).zip(owner.directory);
-        !plan.point.old_voters.contains(&owner.id)
-            || broker.is_some_and(|(broker, directory)| broker.directories.contains(&directory))
-    };
-    plan.covered.iter().filter(is_broker).map(|owner| owner.id).collect()
 }
 
 /// Raises the program level in the metadata of a source. The lost records may have finalized a
@@ -233,30 +212,17 @@ struct RecoveryMerge<'a> {
 }
 
 impl RecoveryMerge<'_> {
-    fn merge_partitions(&mut self, replaced: &MetadataImage) -> Result<(), ImageRecoveryError> {
+    /// Raises the epochs of the partitions that both logs have.
+    fn raise_epochs(&mut self, replaced: &MetadataImage) -> Result<(), ImageRecoveryError> {
         for record in records_of(self.recovery.image())? {
-            let MetadataRecord::Partition(mut partition) = record else {
-                continue;
-            };
-
-            let id = id_of(&partition);
-            let versions = [self.source, replaced].map(|image| image.topics().partition(id));
-            if let [Some(own), Some(other)] = versions {
-                let merged = merge_partition(self.plan, &own, &other);
-                if !merged.has_replaced_replicas {
-                    merged.write_to(&mut partition);
-                }
+            if let MetadataRecord::Partition(mut partition) = record
+                && let Some(other) = replaced.topics().partition(id_of(&partition))
+            {
                 partition.leader_epoch = partition.leader_epoch.max(raise(other.leader_epoch.0)?);
                 partition.partition_epoch =
                     partition.partition_epoch.max(raise(other.partition_epoch.0)?);
-            } else {
-                remove_restarted_replicas(&mut partition, |id| {
-                    replaced
-                        .broker(NodeId(id))
-                        .is_some_and(|broker| self.has_restarted(id, broker.epoch.0))
-                });
+                self.recovery.apply(partition)?;
             }
-            self.recovery.apply(partition)?;
         }
         Ok(())
     }
@@ -363,7 +329,7 @@ impl RecoveryMerge<'_> {
 
     fn keep_partition(
         &mut self,
-        mut partition: PartitionRecord,
+        partition: PartitionRecord,
         replaced: &MetadataImage,
     ) -> Result<(), ImageRecoveryError> {
         let id = id_of(&partition);
@@ -383,11 +349,9 @@ impl RecoveryMerge<'_> {
             });
         };
 
-        let merged = merge_partition(self.plan, &own, &other);
-        if !merged.has_replaced_replicas {
+        if !merge_partition(self.plan, &own, &other).has_replaced_replicas {
             return Ok(());
         }
-        merged.write_to(&mut partition);
         let leader_epoch = raised.leader_epoch.0;
         let partition_epoch = raised.partition_epoch.0;
         self.recovery.apply(PartitionRecord { leader_epoch, partition_epoch, ..partition })
@@ -401,43 +365,23 @@ fn replaced_margin(plan: &LogContinuation) -> i64 {
     points.map(|point| i64::from(point.start.epoch.0) - i64::from(point.source.epoch.0)).sum()
 }
 
-/// A broker that has started without a partition in its metadata has deleted the replica, or set it
-/// aside as stray. It must not lead with an empty log, unless no other replica can.
-fn remove_restarted_replicas(partition: &mut PartitionRecord, has_restarted: impl Fn(i32) -> bool) {
-    let mut elr = partition.eligible_leader_replicas.clone().unwrap_or_default();
-    let candidates = if partition.isr.is_empty() { &elr } else { &partition.isr };
-    if candidates.iter().all(|id| has_restarted(*id)) {
-        return;
-    }
-
-    partition.isr.retain(|id| !has_restarted(*id));
-    elr.retain(|id| !has_restarted(*id));
-    partition.eligible_leader_replicas = Some(elr).filter(|elr| !elr.is_empty());
-    if has_restarted(partition.leader) {
-        partition.leader = NodeId::to_wire(partition.isr.first().copied().map(NodeId));
-    }
-}
-
 /// Whether a topic was created after the replaced recovery. If the chosen source lacks an older
 /// one, that counts as deleted, and the source may have another topic with its name.
 fn is_new_topic(plan: &LogContinuation, topic: Topic<'_>) -> bool {
     topic.partition(0).is_none_or(|first| i64::from(first.leader_epoch.0) < replaced_margin(plan))
 }
 
-/// The state of a partition that both the chosen source and a replaced recovery have.
+/// What becomes of a partition that both the chosen source and a replaced recovery have.
 #[derive(Debug, PartialEq, Eq)]
 struct MergedPartition {
     /// Whether the assignment is that of the replaced recovery.
     has_replaced_replicas: bool,
-    isr: Vec<NodeId>,
-    elr: Vec<NodeId>,
-    leader: Option<NodeId>,
     /// Whether no replica is known to have the records of both logs.
     is_conflict: bool,
 }
 
-/// The ISR and the ELR of each version have the records that were acknowledged under it. So only
-/// the replicas that are in both may lead. The others catch up and join the ISR as always.
+/// The ISR and the ELR of each version have the records that were acknowledged under it. The
+/// recovery then forgets both, so they only show whether some replica has all those records.
 fn merge_partition(
     plan: &LogContinuation,
     own: &Partition,
@@ -446,46 +390,19 @@ fn merge_partition(
     // The count is negative for a partition that the replaced recovery has created.
     let change_count = i64::from(replaced.partition_epoch.0) - replaced_margin(plan);
     let is_replaced_newer = !(0..=i64::from(own.partition_epoch.0)).contains(&change_count);
-    let (newer, older) = if is_replaced_newer { (replaced, own) } else { (own, replaced) };
 
     let has_records = |version: &Partition, id| version.is_in_isr(id) || version.is_in_elr(id);
-    let eligible = newer.isr.iter().chain(&newer.elr).copied().filter(|id| has_records(older, *id));
-    let (isr, mut elr): (Vec<NodeId>, Vec<NodeId>) =
-        eligible.partition(|id| newer.is_in_isr(*id) || older.is_in_isr(*id));
-
     let is_same = own.isr == replaced.isr && own.elr == replaced.elr;
-    if !is_same && isr.is_empty() && elr.is_empty() {
-        let has_replaced_replicas = is_replaced_newer && replaced.leader.is_some();
-        let kept = if has_replaced_replicas { replaced } else { own };
-        let isr = kept.isr.to_vec();
-        let elr = kept.elr.to_vec();
-        let leader = kept.leader;
-
-        // An unknown ISR stays unknown, so the next election compares the logs.
-        let is_conflict = !own.has_unknown_isr() && !replaced.has_unknown_isr();
-        return MergedPartition { has_replaced_replicas, isr, elr, leader, is_conflict };
+    if !is_same && !own.isr.iter().chain(&own.elr).any(|id| has_records(replaced, *id)) {
+        return MergedPartition {
+            has_replaced_replicas: is_replaced_newer && replaced.leader.is_some(),
+            is_conflict: !own.has_unknown_isr() && !replaced.has_unknown_isr(),
+        };
     }
-
-    // A larger ISR may let the high watermark advance, and leave the ELR behind.
-    if isr.len() > newer.isr.len() {
-        elr.clear();
-    }
-    let mut leaders = [newer.leader, older.leader].into_iter().flatten();
-    let any_member = isr.first().copied().filter(|_| newer.leader.or(older.leader).is_some());
-    let leader = leaders.find(|id| isr.contains(id)).or(any_member);
 
     // The followers of a leader that lacks records of the chosen log have truncated them too.
     let is_conflict = replaced.leader.is_some_and(|id| !has_records(own, id));
-    MergedPartition { has_replaced_replicas: is_replaced_newer, isr, elr, leader, is_conflict }
-}
-
-impl MergedPartition {
-    fn write_to(&self, record: &mut PartitionRecord) {
-        let ids = |replicas: &[NodeId]| replicas.iter().map(|id| id.0).collect::<Vec<_>>();
-        record.isr = ids(&self.isr);
-        record.eligible_leader_replicas = Some(ids(&self.elr)).filter(|elr| !elr.is_empty());
-        record.leader = NodeId::to_wire(self.leader);
-    }
+    MergedPartition { has_replaced_replicas: is_replaced_newer, is_conflict }
 }
 
 fn records_of(
@@ -531,46 +448,22 @@ mod tests {
     }
 
     #[test]
-    fn only_replicas_with_the_records_of_both_versions_stay_in_the_isr() {
-        // The chosen version, the replaced one, and the ISR, its leader and whether they conflict.
+    fn versions_conflict_if_no_replica_or_not_the_leader_has_the_records_of_both() {
+        // The chosen version, the replaced one, whether its replicas stay, and any conflict.
         let cases = [
-            (
-                version(0, &[1, 2, 3], &[]),
-                version(1_000, &[1, 2, 3], &[]),
-                (vec![1, 2, 3], 1, false),
-            ),
-            (version(2, &[1, 2, 3], &[]), version(1_001, &[3], &[2]), (vec![2, 3], 3, false)),
-            (version(1, &[1, 2], &[]), version(1_003, &[3, 2], &[]), (vec![2], 2, true)),
-            (version(1, &[1, 3], &[]), version(1_001, &[2, 3], &[]), (vec![3], 3, true)),
-            (version(1, &[1, 2, 3], &[]), version(1_003, &[], &[3]), (vec![3], 3, false)),
-            (version(3, &[], &[1, 2]), version(1_003, &[], &[2]), (vec![], -1, false)),
-            (version(9, &[4], &[]), version(1_000, &[1, 2], &[]), (vec![4], 4, true)),
-            (version(1, &[1], &[]), version(1_002, &[2], &[]), (vec![2], 2, true)),
-            (version(1, &[1], &[]), version(1_002, &[], &[2]), (vec![1], 1, true)),
+            (version(0, &[1, 2, 3], &[]), version(1_000, &[1, 2, 3], &[]), false, false),
+            (version(2, &[1, 2, 3], &[]), version(1_001, &[3], &[2]), false, false),
+            (version(1, &[1, 2], &[]), version(1_003, &[3, 2], &[]), true, true),
+            (version(1, &[1, 3], &[]), version(1_001, &[2, 3], &[]), false, true),
+            (version(1, &[1, 2, 3], &[]), version(1_003, &[], &[3]), true, false),
+            (version(3, &[], &[1, 2]), version(1_003, &[], &[2]), false, false),
+            (version(9, &[4], &[]), version(1_000, &[1, 2], &[]), false, true),
+            (version(1, &[1], &[]), version(1_002, &[2], &[]), true, true),
+            (version(1, &[1], &[]), version(1_002, &[], &[2]), false, true),
         ];
-        for (own, replaced, expected) in cases {
+        for (own, replaced, has_replaced_replicas, is_conflict) in cases {
             let merged = merge_partition(&second_plan(), &own, &replaced);
-            let mut record = PartitionRecord::default();
-            merged.write_to(&mut record);
-            assert_eq!((record.isr, record.leader, merged.is_conflict), expected, "{own:?}");
-        }
-    }
-
-    #[test]
-    fn restarted_brokers_stay_eligible_only_if_no_other_replica_is() {
-        // The ISR, the ELR and the leader, before and after. Brokers 1 and 2 have restarted.
-        let cases = [
-            ((vec![1, 3], Some(vec![2]), 1), (vec![3], None, 3)),
-            ((vec![3, 4, 1], None, 4), (vec![3, 4], None, 4)),
-            ((vec![1, 2], None, 1), (vec![1, 2], None, 1)),
-            ((vec![], Some(vec![1, 3]), -1), (vec![], Some(vec![3]), -1)),
-            ((vec![], Some(vec![1]), -1), (vec![], Some(vec![1]), -1)),
-        ];
-        for ((isr, eligible_leader_replicas, leader), expected) in cases {
-            let mut record =
-                PartitionRecord { isr, eligible_leader_replicas, leader, ..Default::default() };
-            remove_restarted_replicas(&mut record, |id| [1, 2].contains(&id));
-            assert_eq!((record.isr, record.eligible_leader_replicas, record.leader), expected);
+            assert_eq!(merged, MergedPartition { has_replaced_replicas, is_conflict }, "{own:?}");
         }
     }
 }

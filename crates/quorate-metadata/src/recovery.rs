@@ -33,8 +33,8 @@ use crate::balancing::{DEAD_CONFIG, REPLACE_AFTER_CONFIG};
 use crate::shards::ShardPhase;
 use crate::shards::table_records::recovery_lease_wait_record;
 use crate::{
-    ConfigKind, InvalidRecord, LeaderRecovery, MetadataImage, MetadataStateMachine, Partition,
-    PartitionId, SnapshotRecords, UnwritableMetadataError,
+    ConfigKind, InvalidRecord, LeaderRecovery, MetadataImage, MetadataStateMachine, PartitionId,
+    SnapshotRecords, UnwritableMetadataError,
 };
 
 /// Why the metadata of a source cannot be recovered.
@@ -101,22 +101,18 @@ impl ImageRecovery {
         Ok(MetadataStateMachine::apply(&mut self.image, &record, Offset::ZERO)?)
     }
 
-    /// Gives an [unknown ISR](Partition::has_unknown_isr) to each partition that `may_be_stale`.
-    /// Otherwise a replica that has fallen behind in the lost records could lead, and erase the
-    /// newer logs.
+    /// Gives each partition an [unknown ISR](crate::Partition::has_unknown_isr). Otherwise a
+    /// replica that has fallen behind in the lost records could lead, and erase the newer logs. The
+    /// brokers' logs cannot rule that out, because a broker acts on records before it syncs them.
     ///
     /// A partition with one replica has no other log, so it keeps its leader.
-    pub fn forget_isrs(
-        &mut self,
-        may_be_stale: impl Fn(PartitionId, &Partition) -> bool,
-    ) -> Result<(), ImageRecoveryError> {
+    pub fn forget_isrs(&mut self) -> Result<(), ImageRecoveryError> {
         let image = self.image.clone();
         for topic in image.topics().iter().filter(|topic| !topic.is_single_owner()) {
             for (index, partition) in topic.partitions() {
-                let id = PartitionId::new(topic.id(), index);
-                if partition.replicas.len() > 1 && may_be_stale(id, &partition) {
+                if partition.replicas.len() > 1 {
                     self.apply(PartitionChangeRecord {
-                        topic_id: id.topic.0,
+                        topic_id: topic.id().0,
                         partition_id: index,
                         leader: NodeId::to_wire(None),
                         leader_recovery_state: LeaderRecovery::Recovering.to_wire(),

@@ -11,6 +11,7 @@
 //! | `failover/databases.rs` | the manager and the placer |
 //! | `failover/controller.rs` | a `RaftController` on a voting Raft |
 //! | `failover/broker.rs` | a `Loader` and a `Broker` on an observing Raft |
+//! | `failover/elect.rs` | an operator's choice of a primary |
 //! | `failover/data_directory.rs` | the id of a broker's disk, and the proof of its clean shutdown |
 //! | `storage.rs` | `RaftStorage` on redb |
 //! | `raft_node.rs`, `transport.rs` | Raft's driver on tokio |

@@ -17,6 +17,11 @@ use crate::output::{self, escape_invisible, escape_path};
 use crate::remote::format_table;
 use crate::shell::{shell_path, shell_quote};
 
+const PAUSE_WARNING: &str = "\
+    The ISRs may be outdated, so ALL REPLICATED PARTITIONS PAUSE until the controller has compared the logs of all their\n\
+    replicas. If it cannot read stock brokers, for example with SASL, run `quorate topics elect --execute` with their\n\
+    login in --broker-config. That command also settles diverged logs, and with --give-up ID a broker that is gone.";
+
 const BACKUP_WARNING: &str = "\
 WARNING: the cluster goes back to the time of the backup.
 - Stop ALL brokers before the controller starts. A running broker deletes the topics that vanish from the
@@ -290,18 +295,14 @@ fn missing_text(plan: &RecoveryPlan) -> String {
         if !coverage.absent_brokers.is_empty() {
             let ids =
                 Vec::from_iter(coverage.absent_brokers.iter().map(NodeId::to_string)).join(", ");
-            lines.push(format!(
-                "These brokers are no sources, and may have a newer log: {ids}.\n\
-                 The ISRs of their partitions may be outdated, so each of those partitions waits for all its replicas, and\n\
-                 the newest log leads. If a broker is gone for good, run `quorate topics elect --give-up ID` afterwards."
-            ));
+            lines.push(format!("These brokers are no sources, and may have a newer log: {ids}."));
         }
+        lines.push(PAUSE_WARNING.to_owned());
     }
 
     if let Some(replaced) = plan.replaced() {
         lines.push(format!(
             "Of the changes in {}, which has followed an earlier recovery, new topics and registrations are kept.\n\
-             An ISR becomes the replicas that are in sync in both logs.\n\
              Its other changes are undone: ACLs, configurations, quotas, credentials, deletions of topics.\n\
              A manager's tables keep the entries of both logs. Where both have a key, the chosen log wins, unless the\n\
              entry belongs to a new topic.",

@@ -176,12 +176,12 @@ fn restart_broker(cluster: &mut Cluster, active: NodeId, id: i32, has_stopped_cl
 }
 
 #[test]
-fn an_isr_counts_only_with_all_its_brokers_or_a_majority_among_the_sources() {
+fn an_isr_counts_only_with_a_majority_of_the_voters_among_the_sources() {
     for (sources, leader) in [
         (&[1][..], None),
         (&[1, 1], None),
         (&[1, 12, 13], None),
-        (&[1, 11, 12, 13], Some(NodeId(13))),
+        (&[1, 11, 12, 13], None),
         (&[1, 2], Some(NodeId(13))),
     ] {
         let mut cluster = Cluster::format(1);
@@ -197,7 +197,7 @@ fn a_broker_that_has_stopped_cleanly_leads_whichever_other_broker_is_lost_or_has
         for (clean, other) in [(11, 13), (12, 13), (13, 11), (12, 11)] {
             for has_crashed in [false, true] {
                 let mut cluster = Cluster::format(1);
-                let active = recover_with_three_replicas(&mut cluster, min_isr, &[1, 11, 12, 13]);
+                let active = recover_with_three_replicas(&mut cluster, min_isr, &[1, 2]);
                 let case = format!("minimum ISR {min_isr}, broker {other} crashed: {has_crashed}");
 
                 run_for(&mut cluster, 20).unwrap();
@@ -219,7 +219,7 @@ fn a_broker_that_has_stopped_cleanly_leads_whichever_other_broker_is_lost_or_has
 fn no_broker_leads_without_the_entries_that_the_first_one_to_return_has_committed() {
     for min_isr in 1..=2 {
         let mut cluster = Cluster::format(1);
-        let active = recover_with_three_replicas(&mut cluster, min_isr, &[1, 11, 12, 13]);
+        let active = recover_with_three_replicas(&mut cluster, min_isr, &[1, 2]);
         let mut committed = vec!["before the recovery"];
         let mut logs = BTreeMap::from([11, 12, 13].map(|id| (NodeId(id), committed.clone())));
 

@@ -141,11 +141,11 @@ impl TestController {
         cluster
     }
 
-    /// Changes the partitions as a recovery does whose sources include no broker. Call `fail_over`
+    /// Changes the partitions as an incomplete recovery does. Call `fail_over`
     /// or `fail_over_to` next.
     pub fn forget_isrs(&mut self) {
         let mut recovery = ImageRecovery::begin(self.image(), &RecoveryPoint::default()).unwrap();
-        recovery.forget_isrs(|_, _| true).unwrap();
+        recovery.forget_isrs().unwrap();
         let records = SnapshotRecords::new(recovery.image().clone()).unwrap().flatten();
         let partitions: Vec<_> =
             records.filter(|record| matches!(record.data, MetadataRecord::Partition(_))).collect();

@@ -293,7 +293,7 @@ fn a_broker_that_has_restarted_without_a_topic_does_not_lead_it_after_the_second
 
     recover_from(&mut cluster, &[controller(1), broker(1), broker(2)]);
     assert!(cluster.run_until(WAIT, |cluster| cluster.has_topic(broker(2), "between")));
-    assert_eq!(partitions(&cluster), vec![(Some(broker(2)), vec![broker(2)]); 2]);
+    assert_eq!(partitions(&cluster), vec![(None, vec![]); 2], "the election waits for both logs");
 }
 
 #[test]

@@ -72,8 +72,6 @@ pub struct LogContinuation {
     pub missed: Vec<usize>,
     /// Whether no acknowledged change is missing, unless the sources are old or cut copies.
     pub is_complete: bool,
-    /// The owners of the sources that have fetched no record which this recovery lacks.
-    pub covered: Vec<ReplicaKey>,
     /// This recovery.
     pub point: RecoveryPoint,
     /// The margins over the chosen source, which follow from the `point`.
@@ -130,15 +128,12 @@ impl LogContinuation {
         };
 
         let missed = missed_sources(sources, &point);
-        let is_covered = |index: &usize| !sources[*index].may_lack_tail && !missed.contains(index);
-        let covered: Vec<ReplicaKey> = (0..sources.len())
-            .filter(is_covered)
-            .filter_map(|index| sources[index].owner)
-            .collect();
+        let intact = sources.iter().filter(|source| !source.may_lack_tail);
 
         // A majority has every acknowledged record, and two majorities overlap. Not so across a
         // recovery. The directory of an only voter may be a copy that somebody took as a backup.
-        let voters = covered.iter().filter(|owner| source.voters.contains(**owner));
+        let voters =
+            intact.filter_map(|other| other.owner).filter(|owner| source.voters.contains(*owner));
         let voters: BTreeSet<NodeId> = voters.map(|owner| owner.id).collect();
         let has_majority = voters.len() >= source.voters.majority().max(2);
         Ok(LogContinuation {
@@ -146,7 +141,6 @@ impl LogContinuation {
             replaced,
             replaced_points,
             is_complete: has_majority && replaced.is_none() && missed.is_empty(),
-            covered,
             missed,
             margins: RecoveryMargins::of(&point),
             point,

@@ -12,13 +12,13 @@ use super::RecoverySource;
 #[non_exhaustive]
 pub struct SourceCoverage<'a> {
     /// Whether no acknowledged change is missing, unless the sources are old or cut copies.
+    /// Otherwise each partition with several replicas pauses until all their logs are compared.
     pub is_complete: bool,
     /// The number of voters whose directories are sources.
     pub voter_count: usize,
     /// The number of those whose log has a damaged or missing end.
     pub damaged_voter_count: usize,
-    /// The brokers that are no sources, and so may have a newer log. Unless the recovery is
-    /// complete, each partition of such a broker waits for all its replicas before an election.
+    /// The brokers that are no sources, and so may have a newer log.
     pub absent_brokers: Vec<NodeId>,
     /// The sources with records that an earlier recovery has missed, and that this one lacks too.
     pub missed_sources: Vec<&'a RecoverySource>,

@@ -254,9 +254,12 @@ async fn nodes_that_kept_running_wait_for_a_node_that_was_no_source() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_partition_waits_for_nobody_if_all_its_nodes_were_sources() {
+async fn a_partition_waits_for_all_its_nodes_even_if_they_were_sources() {
     let mut site = Site::with_outdated_node(11).await;
     site.stop_controller().await;
     site.recover(&["backup", "11", "12", "13"]).await;
-    assert_eq!(site.count_entries(2).await, 50);
+    site.assert_waits_for(11).await;
+
+    site.start_node(11).await;
+    assert_eq!(site.count_entries(3).await, 50);
 }

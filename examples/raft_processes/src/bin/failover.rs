@@ -7,6 +7,7 @@ use clap::{Parser, Subcommand};
 use quorate_types::NodeId;
 use raft_processes::failover::cluster::Cluster;
 use raft_processes::failover::databases::{self, DatabaseRequest};
+use raft_processes::failover::elect::{self, ElectArgs};
 use raft_processes::failover::{broker, controller};
 use raft_processes::raft_node::{self, FormatArgs, RecoverArgs, RunArgs};
 
@@ -27,6 +28,8 @@ enum Command {
     Format(FormatArgs),
     /// Start a new cluster from the survivors of one that has lost its majority, and print its id.
     Recover(RecoverArgs),
+    /// Choose the primary of databases that have none, as after a recovery.
+    Elect(ElectArgs),
     /// Run a controller, which becomes a voter by itself.
     Controller(RunArgs),
     /// Run the agent of a database server.
@@ -55,6 +58,7 @@ async fn main() -> Result<()> {
             println!("{}", report.identity.cluster_id);
             Ok(())
         }
+        Some(Command::Elect(args)) => elect::run(&args).await,
         Some(Command::Controller(node)) => {
             controller::run(&node, databases::config(max_level)).await
         }

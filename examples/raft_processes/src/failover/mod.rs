@@ -6,3 +6,4 @@ pub mod cluster;
 pub mod controller;
 mod data_directory;
 pub mod databases;
+pub mod elect;

@@ -11,9 +11,6 @@ use raft_processes::processes::{Process, Processes, VOTERS, retry};
 
 use crate::{FAILOVER, Test};
 
-/// What the controller logs when it elects a replica that may lack data.
-const UNCLEAN_ELECTION: &str = "unclean_election";
-
 async fn lose_majority() -> Result<Test> {
     let mut test = Test::start().await?;
 
@@ -29,9 +26,8 @@ async fn lose_majority() -> Result<Test> {
     Ok(test)
 }
 
-/// Follows the guide, and waits until each database has a primary and all its standbys. Returns the
-/// logs of the controllers.
-async fn recover(test: &mut Test) -> Result<String> {
+/// Follows the guide, and waits until each database has a primary and all its standbys.
+async fn recover(test: &mut Test) -> Result<()> {
     let processes = &mut test.cluster.processes;
     let killed = fs::read(processes.directory(3).join("raft.redb"))?;
     processes.recover(&[3, 11, 12, 13])?;
@@ -50,10 +46,24 @@ async fn recover(test: &mut Test) -> Result<String> {
     for id in BROKERS {
         processes.wait_for_line(id, "Fenced(false)").await?;
     }
+    let routes = async || -> Result<Routes> {
+        decode(&processes.call(11, encode(&AgentRequest::Routes)?).await?)
+    };
+    ensure!(report.contains("The ISRs may be outdated"), report);
+    ensure!(routes().await?.values().all(|(primary, _)| primary.is_none()));
+
     retry(async || {
-        let routes: Routes = decode(&processes.call(11, encode(&AgentRequest::Routes)?).await?)?;
+        let mut elect = Command::new(FAILOVER);
+        elect.args(["elect", "--server=12", "--cluster-id", &processes.cluster_id]);
+        let output = elect.args(["--controller", &processes.address(1)]).output()?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(())
+    })
+    .await?;
+    retry(async || {
+        let routes = routes().await?;
         let is_healthy =
-            routes.values().all(|(primary, in_sync)| primary.is_some() && *in_sync == 3);
+            routes.values().all(|(primary, in_sync)| *primary == Some(12) && *in_sync == 3);
         ensure!(is_healthy && routes.len() == test.created, "{routes:?}");
         Ok(())
     })
@@ -63,16 +73,15 @@ async fn recover(test: &mut Test) -> Result<String> {
     for id in VOTERS {
         processes.wait_for_line(id, "3 voters").await?;
     }
-    VOTERS.into_iter().map(|id| processes.log(id)).collect()
+    Ok(())
 }
 
 #[tokio::test]
-async fn brokers_that_stop_without_a_quorum_are_elected_cleanly_after_the_recovery() -> Result<()> {
+async fn an_operator_chooses_the_primaries_after_a_recovery_without_a_majority() -> Result<()> {
     let mut test = lose_majority().await?;
     test.stop(&BROKERS).await?;
 
-    let logs = recover(&mut test).await?;
-    assert!(!logs.contains(UNCLEAN_ELECTION), "{logs}");
+    recover(&mut test).await?;
 
     // The new cluster survives the loss of the node that has recovered it.
     test.cluster.processes.kill(1);
@@ -87,8 +96,7 @@ async fn slow_killed_brokers_are_elected_after_the_recovery_and_an_old_node_stay
     let old_id = test.cluster.processes.cluster_id.clone();
     test.cluster.processes.running.clear();
 
-    let logs = recover(&mut test).await?;
-    assert!(logs.contains(UNCLEAN_ELECTION), "{logs}");
+    recover(&mut test).await?;
 
     // The old controller 3 returns on another machine.
     let processes = &mut test.cluster.processes;
@@ -120,8 +128,7 @@ async fn slow_a_cluster_is_recovered_although_all_nodes_have_new_addresses() -> 
         fs::rename(old.directory(id), new.directory(id))?;
     }
 
-    let logs = recover(&mut test).await?;
-    assert!(!logs.contains(UNCLEAN_ELECTION), "{logs}");
+    recover(&mut test).await?;
 
     // The other voters must find each other at their new addresses too.
     test.cluster.processes.kill(1);
