@@ -194,6 +194,7 @@ impl StoreReplica {
         let is_empty = self.replica.log().end() == Offset::ZERO;
         LogDescription {
             eligible_in: self.replica.log().eligible_in(),
+            committed_end: self.replica.log().lost_until(),
             trust: Some(self.replica.log().trust()),
             is_durable: !self.replica.log().trust().is_suspect(),
             max_unsynced_entries: if is_empty { 0 } else { MAX_BATCH_WRITES as i32 },

@@ -137,7 +137,7 @@ impl StoreStorage {
         // A replica without a watermark has acknowledged nothing, unless it has had an earlier log.
         let metadata = StoreLink(directory).replica(partition);
         let has_moved = metadata.was_elsewhere || others.values().any(|it| it.contains(partition));
-        let is_new = metadata.is_eligible && !has_moved;
+        let is_new = metadata.may_be_new && !has_moved;
         others.values().for_each(|other| other.remove(partition));
         Ok(WatermarkSlot::new(
             file,

@@ -36,6 +36,8 @@ pub struct LogDescription {
     pub trust: Option<LogTrust>,
     /// The leaderless epoch in which such a replica has left the ELR to be mended.
     pub eligible_in: Option<LeaderEpoch>,
+    /// The watermark of such a replica, if its readable log ends before that.
+    pub committed_end: Option<Offset>,
 }
 
 #[derive(Debug, Default)]
@@ -73,6 +75,7 @@ impl LogReporter {
             max_unsynced_entries: log.map_or(0, |log| log.max_unsynced_entries),
             trust: trust.map_or(0, |trust| trust as i8),
             was_in_elr: log.is_some_and(|log| log.eligible_in == Some(leader_epoch)),
+            committed_end: log.and_then(|log| log.committed_end).map_or(0, |end| end.0),
             ..Default::default()
         };
 

@@ -252,6 +252,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             max_unsynced_entries: 0,
             trust: None,
             eligible_in: None,
+            committed_end: None,
         }
     }
 

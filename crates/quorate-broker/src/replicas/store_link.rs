@@ -38,9 +38,9 @@ pub(super) struct SharedWithStore {
 pub struct ReplicaMetadata {
     /// The nodes with the partition's other replicas, including those that a move adds or removes.
     pub others: Vec<NodeId>,
-    /// Whether the replica is in the ISR or the ELR.
-    pub is_eligible: bool,
-    /// The leader epoch, if the replica is in the ELR and there is no leader.
+    /// Whether the replica may have had no earlier log: it is eligible, or a move is adding it.
+    pub may_be_new: bool,
+    /// The leader epoch, if the replica is in the ISR or the ELR and there is no leader.
     pub eligible_in: Option<LeaderEpoch>,
     /// Whether the replica was last known to be in another directory, or to have lost entries.
     pub was_elsewhere: bool,
@@ -73,10 +73,11 @@ impl StoreLink<'_> {
         let config =
             ReplicaStorageConfig { hosts_store: true, ..ReplicaStorageConfig::new(vec![]) };
         let min_isr = config.min_isr(image, broker, id.topic).min(partition.replicas.len());
+        let is_eligible = partition.is_in_isr(broker) || partition.is_in_elr(broker);
         ReplicaMetadata {
             others: others.collect(),
-            is_eligible: partition.is_in_isr(broker) || partition.is_in_elr(broker),
-            eligible_in: (partition.leader.is_none() && partition.is_in_elr(broker))
+            may_be_new: is_eligible || partition.adding.contains(&broker),
+            eligible_in: (partition.leader.is_none() && is_eligible)
                 .then_some(partition.leader_epoch),
             was_elsewhere: partition.directory(broker).is_some_and(|named| !here.contains(&named)),
             has_min_isr: partition.leader.is_some() && partition.isr.len() >= min_isr,

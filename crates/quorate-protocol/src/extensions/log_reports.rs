@@ -52,6 +52,10 @@ pub struct LogReport {
     /// committed meanwhile.
     #[field(tag = 3)]
     pub was_in_elr: bool,
+    /// The end of the committed entries by the watermark, if the readable log ends before it.
+    /// Otherwise 0.
+    #[field(tag = 4)]
+    pub committed_end: i64,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

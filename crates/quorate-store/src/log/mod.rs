@@ -159,6 +159,11 @@ impl SegmentLog {
         }
     }
 
+    /// The watermark, if the readable entries end before it.
+    pub(crate) fn lost_until(&self) -> Option<Offset> {
+        Some(self.watermark.get().committed.end().offset).filter(|end| *end > self.end())
+    }
+
     pub(crate) fn set_trust(&mut self, trust: LogTrust) {
         self.watermark.update(|watermark| watermark.trust = trust);
     }
