@@ -202,8 +202,7 @@ pub mod __private {
         BrokerLogError, LogRead, LogReadResult, LogReader, WantedLog,
     };
     pub use crate::replication::unclean_recovery::{
-        ElectionReason, Evidence, KnownLog, LogAccess, NoWinner, Proof, RecoveryMode,
-        ReplicaEvidence, ReplicaPresence, Winner, decide,
+        Evidence, Ranking, ReplicaEvidence, ReplicaPresence, Risk, RiskKind,
     };
     pub use crate::shards::candidates::{NoOwner, OwnerCandidates};
     pub use crate::shards::health::worker::WorkerRank;

@@ -31,9 +31,7 @@ use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{DirectoryId, NodeId, Uuid};
 
 use super::election::{Election, LeaderCandidates, elect_leader};
-use super::unclean_recovery::{
-    ElectionReason, Winner, can_lead_from_elr, collect_evidence, decide, is_returning,
-};
+use super::unclean_recovery::{Winner, can_lead_from_elr, collect_evidence, decide, is_returning};
 use crate::partitions::active_brokers::{ActiveBrokers, default_directory};
 
 /// The leader field of a record that does not change the leader.
@@ -100,7 +98,7 @@ impl<'a> PartitionChangeBuilder<'a> {
         self.id
     }
 
-    /// The new leader, if [`build`](Self::build) has elected it from outside the ISR and the ELR.
+    /// The new leader, if [`build`](Self::build) has elected one that may lack committed records.
     pub fn unclean_winner(&self) -> Option<Winner> {
         self.unclean_winner
     }
@@ -290,27 +288,21 @@ impl<'a> PartitionChangeBuilder<'a> {
         let Some(leader) = elected else {
             return false;
         };
-        self.unclean_winner = winner;
-
-        // This winner is as good as a member of the ELR, whose other members stay witnesses.
-        let is_proven = winner.is_some_and(|winner| winner.reason == ElectionReason::NewestLog);
-        let winner = winner.filter(|_| !is_proven);
+        self.unclean_winner = winner.filter(|winner| !winner.is_proven);
 
         // The logs of the other replicas may differ from the log of a leader from outside the ISR,
         // so they must catch up with that leader first.
-        if let Some(winner) = winner {
+        if self.unclean_winner.is_some() {
             self.target_isr = NodeList::from([leader]);
             self.target_elr.clear();
-
-            // This state raises the alarms, so it is omitted if nothing can have been lost.
-            if self.partition.leader_recovery != LeaderRecovery::Recovering
-                && winner.proof.may_lose_records()
-            {
+            if self.partition.leader_recovery != LeaderRecovery::Recovering {
                 record.leader_recovery_state = LeaderRecovery::Recovering.to_wire();
-            } else if self.partition.has_unknown_isr() && !winner.proof.may_lose_records() {
-                record.leader_recovery_state = LeaderRecovery::Recovered.to_wire();
             }
-        } else if is_proven || self.target_elr.contains(&leader) {
+        } else if winner.is_some() || self.target_elr.contains(&leader) {
+            // A proven winner is as good as a member of the ELR, and raises no alarm.
+            if self.partition.has_unknown_isr() {
+                self.target_recovery_state = LeaderRecovery::Recovered;
+            }
             self.target_isr = NodeList::from([leader]);
             self.target_elr.retain(|node| *node != leader);
 
@@ -323,7 +315,7 @@ impl<'a> PartitionChangeBuilder<'a> {
             self.target_isr.retain(|node| acceptable(*node));
         }
         debug_assert!(self.target_isr.contains(&leader), "the leader {leader} is outside the ISR");
-        winner.is_some()
+        self.unclean_winner.is_some()
     }
 
     /// Step 3, if no replica is known to have all committed records.
@@ -335,13 +327,12 @@ impl<'a> PartitionChangeBuilder<'a> {
 
         let mut evidence =
             collect_evidence(active, self.id, self.partition, rules.recovery_timeout);
-        evidence.is_last_leader_next = rules.elr_enabled
-            && self.partition.last_known_elr.len() == 1
-            && self.target_isr.is_empty()
-            && self.target_elr.is_empty();
 
         // A replica that this change removes is neither elected nor awaited.
         evidence.replicas.retain(|replica| self.target_replicas.contains(&replica.id));
+        for replica in &mut evidence.replicas {
+            replica.is_eligible &= self.unclean_shutdown_replica != Some(replica.id);
+        }
         decide(&evidence, rules.election.recovery_mode()).ok()
     }
 

@@ -38,7 +38,7 @@ pub(super) enum Election {
 
 impl Election {
     /// The kind of unclean recovery, if no replica is valid.
-    pub(super) fn recovery_mode(self) -> RecoveryMode<'static> {
+    pub(super) fn recovery_mode(self) -> RecoveryMode {
         match self {
             Election::Online | Election::Preferred => RecoveryMode::Automatic,
             Election::Unclean => RecoveryMode::Forced,

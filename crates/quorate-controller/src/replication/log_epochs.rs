@@ -70,12 +70,6 @@ impl LogEpochs {
         let is_incomparable = self.last_entry().is_none() && other.has_entries();
         self.contains(other) == Some(true) && !is_incomparable
     }
-
-    /// Like [`contains`](Self::contains), but assumes that a log is no abandoned branch if so many
-    /// later leaders have extended it.
-    pub(super) fn extends(&self, other: &LogEpochs) -> bool {
-        self.contains(other) != Some(false)
-    }
 }
 
 impl fmt::Display for LogEpochs {

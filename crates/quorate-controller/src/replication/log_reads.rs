@@ -225,8 +225,9 @@ impl LogReads {
         let replication = controller.replication();
         self.search =
             for_each_selected(proposal, Selection::Leaderless, from, |proposal, id, partition| {
-                for node in replication.evidence(proposal, id, partition).logs_to_read() {
-                    if let Some(broker) = self.brokers.get_mut(&node)
+                let evidence = replication.evidence(proposal, id, partition);
+                for node in partition.replicas.iter().filter(|node| evidence.needs_read(**node)) {
+                    if let Some(broker) = self.brokers.get_mut(node)
                         && !broker.failed.contains(&id)
                     {
                         broker.wanted.insert(id);
@@ -257,7 +258,7 @@ impl BrokerReads {
         let is_still_wanted = |id: &PartitionId| {
             image.topics().partition(*id).is_some_and(|partition| {
                 let evidence = controller.replication().evidence(proposal, *id, &partition);
-                partition.leader.is_none() && evidence.logs_to_read().contains(&broker.id)
+                partition.leader.is_none() && evidence.needs_read(broker.id)
             })
         };
         let batch = std::iter::from_fn(|| self.wanted.pop_first()).take(LOGS_PER_READ);
@@ -341,6 +342,7 @@ impl BrokerReads {
                 max_unsynced_entries: 0,
                 trust: Default::default(),
                 was_in_elr: false,
+                committed_end: Default::default(),
             };
             proposal.soft_state_mut().managers.reported_logs.insert(wanted.id, report);
             proposal.spend_budget(1);

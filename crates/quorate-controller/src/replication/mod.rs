@@ -31,8 +31,8 @@
 //!   all committed records. Any other election is unclean, and is marked so.
 //! - **An unclean election takes the most complete log,** if all replicas can report their logs.
 //!   The followers truncate whatever the winner lacks.
-//! - **A replica on a replaced disk is presumed empty.** Without reports, it does not lead while
-//!   another replica may have data, unless an election is forced and no other replica is running.
+//! - **A replica on a replaced disk is presumed empty.** Its old disk may have the best log, so it
+//!   is awaited like a replica that is down.
 //! - **A broker that is leaving the ISRs is not elected,** although it is fenced only in the last
 //!   step. Otherwise it could get back partitions that the earlier steps have taken from it.
 //! - **A change of the ISR must name the current leader epoch and partition epoch.** A leader that

@@ -8,7 +8,7 @@ use quorate_metadata::__private::{SelectionPosition, select_chunk};
 use quorate_metadata::{MetadataImage, PartitionId, Selection, Topic};
 use quorate_protocol::messages::describe_offline_partitions::{
     ActiveBroker, DescribeOfflinePartitionsRequest, DescribeOfflinePartitionsResponse,
-    OfflinePartition, OfflineReplica,
+    OfflinePartition,
 };
 use quorate_protocol::messages::elect_replicas::{
     ElectReplicaResult, ElectReplicasRequest, ElectReplicasResponse, ReplicaElection,
@@ -18,9 +18,8 @@ use quorate_types::{BrokerEpoch, Epoch, ErrorCode, NodeId, TopicId};
 use super::ReplicationControlManager;
 use super::change_builder::PartitionChangeBuilder;
 use super::election::Election;
-use super::log_epochs::LogEpochs;
+use super::election_reasons::explain_wait;
 use super::multi_step_requests::handle_each_in_steps;
-use super::unclean_recovery::{Evidence, LogAccess, RecoveryMode, ReplicaEvidence, decide};
 use crate::context::{ControllerContext, ManagerProposal, check_broker_epoch};
 use crate::error::{ApiError, ItemError, error_code_and_message};
 use crate::partitions::active_brokers::ActiveBrokers;
@@ -61,7 +60,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                     topic_id: id.topic.0,
                     index: id.index,
                     leader_epoch: partition.leader_epoch.0,
-                    ..describe_evidence(image, &evidence)
+                    reason: explain_wait(&evidence).map(|wait| wait.reason).unwrap_or_default(),
+                    ..evidence.to_wire(image)
                 });
                 brokers.extend(partition.replicas.iter().copied());
             }
@@ -179,32 +179,4 @@ fn encode_cursor(position: SelectionPosition, epoch: Epoch) -> i64 {
 fn decode_cursor(cursor: i64, epoch: Epoch) -> SelectionPosition {
     let position = SelectionPosition(cursor as u32);
     if encode_cursor(position, epoch) == cursor { position } else { SelectionPosition::default() }
-}
-
-fn describe_evidence(image: &MetadataImage, evidence: &Evidence<'_>) -> OfflinePartition {
-    let describe_replica = |replica: &ReplicaEvidence| OfflineReplica {
-        broker_id: replica.id.0,
-        broker_epoch: image.broker(replica.id).map_or(-1, |broker| broker.epoch.0),
-        can_lead: replica.is_available(),
-        is_starting: !replica.is_available() && replica.may_return_with_data(),
-        is_marked: replica.is_marked,
-        is_presumed_empty: replica.is_presumed_empty,
-        is_report_due: replica.is_available()
-            && replica.log.is_none()
-            && replica.source == LogAccess::Report,
-        start: replica.log.map_or(0, |log| log.start.0),
-        epochs: replica.epochs().map(LogEpochs::epochs_to_wire),
-        is_being_added: replica.is_being_added,
-        is_disk_missing: evidence.is_disk_missing(replica),
-        ..Default::default()
-    };
-
-    let wait = decide(evidence, RecoveryMode::Automatic).err();
-    OfflinePartition {
-        last_leader_id: NodeId::to_wire(evidence.last_leader().map(|leader| leader.id)),
-        replicas: evidence.replicas.iter().map(describe_replica).collect(),
-        has_unknown_isr: evidence.has_unknown_isr,
-        reason: wait.map(|reason| reason.as_predicate()).unwrap_or_default(),
-        ..Default::default()
-    }
 }

@@ -10,7 +10,7 @@ use quorate_metadata::{BrokerRegistration, MetadataImage, PartitionId};
 use quorate_protocol::extensions::{Extension, LogReport, LogReports, WorkerRegistration};
 use quorate_protocol::messages::BrokerHeartbeatRequest;
 use quorate_protocol::records::MetadataRecord;
-use quorate_types::{BrokerEpoch, LeaderEpoch, MonoTime, NodeId, TopicId};
+use quorate_types::{BrokerEpoch, LeaderEpoch, MonoTime, NodeId, Offset, TopicId};
 
 use super::change_builder::LEADER_UNCHANGED;
 use super::log_epochs::LogEpochs;
@@ -78,6 +78,7 @@ pub(super) struct ReceivedReport {
     /// Counts only for a broker that stores watermarks.
     pub(super) trust: LogTrust,
     pub(super) was_in_elr: bool,
+    pub(super) committed_end: Offset,
 }
 
 /// An unbroken series of failed reads from one process of a broker.
@@ -211,6 +212,7 @@ impl ReportedLogs {
                     max_unsynced_entries: report.max_unsynced_entries,
                     trust: LogTrust::from_wire(report.trust),
                     was_in_elr: report.was_in_elr,
+                    committed_end: Offset(report.committed_end),
                 },
             );
         }

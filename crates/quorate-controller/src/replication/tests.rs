@@ -2,7 +2,9 @@
 
 use quorate_metadata::__private::SelectionPosition;
 use quorate_metadata::balancing::{MARK_CONFIG, broker_resource};
-use quorate_metadata::{LeaderRecovery, MetadataVersion, NodeList, Partition, PartitionId};
+use quorate_metadata::{
+    Features, LeaderRecovery, MetadataVersion, NodeList, Partition, PartitionId,
+};
 use quorate_placement::balancer::{Move, MoveReason};
 use quorate_protocol::extensions::LogReport;
 use quorate_protocol::messages::alter_partition_reassignments::ReassignablePartition;
@@ -22,7 +24,7 @@ use crate::context::ManagerProposal;
 use crate::context::tests::sandbox::ManagerSandbox;
 use crate::partitions::active_brokers::{ActiveBrokers, BrokerCache};
 use crate::partitions::isr_removals::IsrRemovals;
-use crate::records::{config_record, fence_broker_record};
+use crate::records::{config_record, feature_level_record, fence_broker_record};
 use crate::{ApiError, ItemError};
 
 fn topic(name: &str, num_partitions: i32, replication_factor: i16) -> CreatableTopic {
@@ -238,6 +240,9 @@ fn build_change(before: &'static str, change: &'static str) -> String {
         recovery_timeout: super::DEFAULT_RECOVERY_TIMEOUT,
     };
     let record = ManagerSandbox::with_brokers(2).run(move |_, proposal| {
+        if !rules.elr_enabled {
+            proposal.push_metadata(feature_level_record(Features::ELR, 0))?;
+        }
         let partition = parse_partition(before);
         let target = |field| brokers_in(&format!("{change} {before}"), field).unwrap_or_default();
         let id = PartitionId::new(TopicId(Uuid::ZERO), 0);

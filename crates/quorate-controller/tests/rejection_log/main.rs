@@ -212,8 +212,10 @@ fn unclean_elections_are_logged_with_their_reason_at_a_limited_rate() {
         node.advance_time(Duration::from_secs(15));
     });
 
-    let mut expected =
-        vec!["broker 1 leads, because it was the last leader (replica 1 may have data)"; 20];
+    let mut expected = vec![
+        "broker 1 leads, because no other replica is known to have more (replica 1 may have data)";
+        20
+    ];
     expected[0] = "unclean election of a-0";
     expected.push("5 more unclean elections were not logged");
     assert_lines_contain(&lines, &expected);

@@ -221,7 +221,7 @@ fn only_the_last_leader_wins_with_a_log_without_epochs() {
 }
 
 #[test]
-fn after_a_recovery_all_logs_are_read_and_the_highest_epoch_wins_also_without_elr() {
+fn after_a_recovery_all_logs_are_read_and_the_longest_wins_also_without_elr() {
     for version in [MetadataVersion::DEFAULT, MetadataVersion(25)] {
         let mut outage = Outage::at(version, false, "2", 1);
         outage.cluster.forget_isrs();
@@ -234,7 +234,7 @@ fn after_a_recovery_all_logs_are_read_and_the_highest_epoch_wins_also_without_el
         outage.run(70);
         assert!(outage.reason().contains("cannot read the log of broker 3"), "{version}");
 
-        outage.disks.lock().unwrap().logs.insert(3, BRANCH);
+        outage.disks.lock().unwrap().logs.insert(3, &[(1, 22), (0, 20)]);
         outage.run(11);
         assert_eq!(outage.leader(), Some(3), "{version}");
     }

@@ -307,14 +307,20 @@ fn a_stock_leader_with_a_new_disk_does_not_lead_again() {
 }
 
 #[test]
-fn a_partition_resumes_when_all_its_disks_are_new() {
+fn a_partition_whose_disks_are_all_new_waits_for_the_old_ones() {
     for (has_elr, process) in [(true, Stock), (false, Stock), (true, EMPTY), (false, EMPTY)] {
         for order in ORDERS {
             let mut outage = Outage::with(has_elr, "2");
             for broker in order {
-                assert_eq!(outage.leader(), None);
                 outage.cluster.node.fail_over();
                 outage.start_with_new_disk(broker, process);
+            }
+            outage.run(70);
+            outage.assert_offline("`quorate topics elect --give-up 1,2,3`");
+
+            for broker in order {
+                outage.kill(broker);
+                outage.start(broker, if matches!(process, Stock) { Stock } else { LONG });
             }
             assert_eq!(outage.leader(), Some(1), "{process:?} in the order {order:?}");
         }
@@ -398,19 +404,14 @@ fn the_most_complete_log_that_extends_the_last_leaders_log_wins() {
 }
 
 #[test]
-fn files_that_were_copied_to_a_new_disk_win_unless_they_may_be_outdated() {
-    for (other, winner) in [(SHORT, Some(1)), (Reports(&[(1, 99), (0, 10)]), None)] {
+fn files_that_were_copied_to_a_new_disk_prove_nothing() {
+    for (other, forced) in [(SHORT, 1), (Reports(&[(1, 99), (0, 10)]), 2)] {
         let mut outage = Outage::with(true, "2");
         outage.start_with_new_disk(1, LONG);
         outage.start(2, other);
         outage.start(3, other);
-        assert_eq!(outage.leader(), winner);
-
-        if winner.is_none() {
-            outage.assert_offline("the logs have diverged");
-            outage.kill(1);
-            assert_eq!(outage.force(), Some(2));
-        }
+        outage.assert_offline("`quorate topics elect --give-up 1`");
+        assert_eq!(outage.force(), Some(forced));
     }
 }
 
@@ -470,7 +471,7 @@ fn the_timeout_needs_an_intact_last_leader_and_skips_no_running_broker() {
         let mut outage = Outage::new();
         prepare(&mut outage);
         outage.run(130);
-        outage.assert_offline("broker 3, to compare the logs");
+        assert_eq!(outage.leader(), None);
     }
 }
 
@@ -843,7 +844,8 @@ fn an_offline_partition_is_described_with_the_state_of_each_replica() {
 #[test]
 fn the_timeout_elects_an_intact_last_leader_unless_a_complete_replica_is_down() {
     for (min_isr, of_leader, of_third, winner) in [
-        ("1", EMPTY, Some(EMPTY), Some(1)),
+        // The leader may have lost its files, beside a follower that has never copied anything.
+        ("1", EMPTY, Some(EMPTY), None),
         ("1", LONG, None, Some(1)),
         // A longer log of an abandoned branch does not show that the leader has lost entries.
         ("1", LONG, Some(Reports(&[(1, 30), (0, 10)])), Some(1)),
@@ -1109,7 +1111,7 @@ fn a_new_disk_does_not_end_the_wait_for_a_sick_broker() {
     outage.run_while_sick(2, LONG, 1);
     outage.start_with_new_disk(1, Trimmed(15, &[(0, 20)]));
     outage.run_while_sick(2, LONG, 130);
-    outage.assert_offline("waits for broker 2");
+    outage.assert_offline("broker 1, has a new disk");
 }
 
 #[test]
@@ -1282,7 +1284,8 @@ fn a_backup_on_a_new_disk_does_not_pass_for_the_last_leaders_log() {
 
     outage.assign(1, new_directory(1));
     outage.run(3);
-    outage.assert_offline("the logs have diverged");
+    outage.assert_offline("broker 1, has a new disk");
+    assert_eq!(outage.force(), Some(2));
 }
 
 #[test]
@@ -1382,13 +1385,14 @@ fn a_new_disk_counts_as_down_unless_the_last_leaders_log_is_durable() {
 }
 
 #[test]
-fn after_a_recovery_every_replica_is_awaited_and_the_highest_epoch_and_end_wins() {
-    // Broker 1 has led last in the recovered metadata. The last column is the alarm.
+fn after_a_recovery_every_replica_is_awaited_and_the_winner_covers_all_logs() {
+    // Broker 1 has led last in the recovered metadata.
     let newer = Reports(&[(1, 15), (0, 10)]);
-    for (logs, winner, may_have_lost) in [
-        ([SHORT, SHORT, LONG], 3, false),
-        ([SHORT, newer, EMPTY], 2, false),
-        ([LONG, SHORT, newer], 3, true),
+    for (logs, winner) in [
+        ([SHORT, SHORT, LONG], Some(3)),
+        ([SHORT, newer, EMPTY], Some(2)),
+        // A later leader may have committed the tail of broker 1.
+        ([LONG, SHORT, newer], None),
     ] {
         for (order, has_elr) in ORDERS.into_iter().zip([true, false].into_iter().cycle()) {
             let mut outage = Outage::after_recovery(has_elr);
@@ -1400,7 +1404,7 @@ fn after_a_recovery_every_replica_is_awaited_and_the_highest_epoch_and_end_wins(
 
             let partition = outage.cluster.partition("t", 0);
             let has_alarm = partition.leader_recovery == LeaderRecovery::Recovering;
-            assert_eq!((outage.leader(), has_alarm), (Some(winner), may_have_lost), "{logs:?}");
+            assert_eq!((outage.leader(), has_alarm), (winner, winner.is_none()), "{logs:?}");
         }
     }
 }

@@ -64,9 +64,18 @@ pub struct OfflinePartition {
     /// if it is about to elect one.
     #[field(tag = 1)]
     pub reason: String,
-    /// Whether a recovery of the controllers has forgotten the ISR, so that the highest epoch wins.
+    /// Whether a recovery of the controllers has forgotten the ISR.
     #[field(tag = 2)]
     pub has_unknown_isr: bool,
+    /// Whether the replicas store watermarks.
+    #[field(tag = 3)]
+    pub has_watermarks: bool,
+    /// Whether the minimum ISR and the number of replicas are above 1.
+    #[field(tag = 4)]
+    pub commits_need_follower: bool,
+    /// Whether a report has shown entries that the last leader must have lost.
+    #[field(tag = 5)]
+    pub is_last_leader_behind: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }
@@ -97,9 +106,27 @@ pub struct OfflineReplica {
     /// Whether a reassignment is adding the replica.
     #[field(tag = 0)]
     pub is_being_added: bool,
-    /// Whether the replica has a new disk, and its old disk may hold records that no other has.
+    /// Whether the replica has a new disk. A controller of 0.3 omits this for some new disks.
     #[field(tag = 1)]
     pub is_disk_missing: bool,
+    /// Whether the replica is presumed empty although it has kept its disk.
+    #[field(tag = 2)]
+    pub has_lost_files: bool,
+    /// Whether the replica is in the ISR or the ELR, or has left the ELR to be mended.
+    #[field(tag = 3)]
+    pub is_eligible: bool,
+    /// Whether the broker reports the log in its heartbeats.
+    #[field(tag = 4)]
+    pub can_report: bool,
+    /// As in the [report](crate::extensions::LogReport::is_durable).
+    #[field(tag = 5)]
+    pub is_durable: bool,
+    /// As in the [report](crate::extensions::LogReport::trust); -1 if the controller does not say.
+    #[field(tag = 6, default = -1)]
+    pub trust: i8,
+    /// As in the [report](crate::extensions::LogReport::committed_end).
+    #[field(tag = 7)]
+    pub committed_end: i64,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

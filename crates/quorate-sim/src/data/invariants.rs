@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_broker::replicas::{LogEntry, PartitionReplica, ReplicaLog};
 use quorate_metadata::{LeaderRecovery, MetadataImage, Partition, PartitionId};
-use quorate_types::{DirectoryId, IncarnationId, LeaderEpoch, MonoTime, NodeId, Offset};
+use quorate_types::{IncarnationId, LeaderEpoch, MonoTime, NodeId, Offset};
 
 use super::ClientWrite;
 use super::entry_archive::EntryArchive;
@@ -181,42 +181,27 @@ impl DataInvariants {
         }
     }
 
-    /// The leaderless partitions that diverged logs or a missing disk leave to an operator.
+    /// The leaderless partitions that diverged logs or a lost log may leave to an operator.
     pub(super) fn undecided_partitions(&self) -> Vec<PartitionId> {
         let is_undecided = |history: &PartitionHistory| {
             let PartitionHistory { state, losses, unavailable, erased, .. } = history;
-            if self.has_watermarks && self.settings.has_elr && !state.has_unknown_isr() {
-                let has_no_witness = state.isr.is_empty() && state.elr.is_empty();
-                return has_no_witness
-                    && unavailable.iter().all(|replica| state.is_presumed_empty(*replica))
-                    && (!erased.is_empty() || history.has_had_copies);
-            }
-
-            let is_intact = |leader: NodeId| {
-                self.syncs_appends
-                    && !erased.contains(&leader)
-                    && !state.is_presumed_empty(leader)
-                    && losses.logs.get(&leader).is_some_and(|log| !log.is_empty())
-            };
-            let has_diverged = !last_leader(state).is_some_and(is_intact)
-                && losses.have_diverged(&state.replicas, last_leader(state));
-
-            let is_disk_missing = |node: &NodeId| {
-                let has_copy = self.settings.min_isr.min(state.replicas.len() - state.adding.len())
-                    > 1
-                    && state
-                        .replicas
-                        .iter()
-                        .all(|other| other == node || !state.is_presumed_empty(*other));
-                let is_spare =
-                    |leader| (leader == *node && has_copy) || !state.is_presumed_empty(leader);
-                state.is_presumed_empty(*node)
-                    && state.directory(*node) != Some(DirectoryId::INCOMPLETE)
-                    && !(self.syncs_appends && last_leader(state).is_some_and(is_spare))
+            let has_cause = if self.has_watermarks {
+                let mut eligible = state.isr.iter().chain(&state.elr);
+                eligible.all(|replica| state.is_presumed_empty(*replica))
+                    && (!erased.is_empty() || history.has_had_copies)
+            } else {
+                let is_intact = |leader: NodeId| {
+                    self.syncs_appends
+                        && !erased.contains(&leader)
+                        && losses.logs.get(&leader).is_some_and(|log| !log.is_empty())
+                };
+                state.replicas.iter().any(|replica| state.is_presumed_empty(*replica))
+                    || (!last_leader(state).is_some_and(is_intact)
+                        && losses.have_diverged(&state.replicas))
             };
             state.leader.is_none()
                 && unavailable.iter().all(|replica| state.is_presumed_empty(*replica))
-                && (has_diverged || state.replicas.iter().any(is_disk_missing))
+                && has_cause
         };
         let undecided = self.partitions.iter().filter(|(_, history)| is_undecided(history));
         undecided.map(|(id, _)| *id).collect()

@@ -179,16 +179,12 @@ impl Losses {
         elections.any(|election| election.epoch > epoch && election.skipped.contains(&broker))
     }
 
-    /// Whether two of these replicas continue the log of the last leader in different ways, so that
-    /// only an operator may choose between them.
-    pub(super) fn have_diverged(&self, replicas: &[NodeId], last_leader: Option<NodeId>) -> bool {
+    /// Whether two of these replicas have different entries at one offset.
+    pub(super) fn have_diverged(&self, replicas: &[NodeId]) -> bool {
         let differ = |one: &[LoggedWrite], other: &[LoggedWrite]| {
             one.iter().any(|entry| entry_at(other, entry.offset).is_some_and(|it| it != *entry))
         };
-        let of_leader = last_leader.and_then(|leader| self.logs.get(&leader));
-
         let logs = replicas.iter().filter_map(|replica| self.logs.get(replica));
-        let logs = logs.filter(|log| of_leader.is_none_or(|last| !differ(last, log)));
         logs.clone().any(|one| logs.clone().any(|other| differ(one, other)))
     }
 

@@ -40,9 +40,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Bring offline partitions back with their best copies.
 ///
 /// Shows the log of each replica, the proposed winner, and what may be lost. The other replicas
-/// truncate whatever the winner lacks, so by default only a log that is proven to contain all
-/// others is elected. The partitions that need your decision come last, with their options. The
-/// exit code is 0 only if none of the selected partitions remains offline.
+/// truncate whatever the winner lacks, so by default a log is elected only if it is proven to have
+/// all their acknowledged records. The partitions that need your decision come last, with their
+/// options. The exit code is 0 only if none of the selected partitions remains offline.
 ///
 /// With ACLs, the principal needs Alter on the cluster. Stock brokers are asked for their logs,
 /// which needs Read on the topics.

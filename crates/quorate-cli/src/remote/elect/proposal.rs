@@ -1,11 +1,11 @@
 //! Chooses the winner of an offline partition, and decides whether it may be elected.
 //!
-//! 1. **The controller's own [function](decide) proposes the winner,** with the logs that the
-//!    command has read.
-//! 2. **A winner is accepted if its log [contains](Replica::contains) all other logs.** A log that
-//!    could not be read may contain anything.
-//! 3. **The log of a broker that is given up need not be contained.** That log is still ranked,
-//!    because the broker may have returned, or may have the best log of another partition.
+//! 1. **The controller's own [ranking](Ranking) proposes the winner,** from the controller's
+//!    evidence and the logs that the command has read.
+//! 2. **A winner is accepted if the options cover each [risk](Risk) of its election.** No timeout
+//!    and no rule of Kafka's does.
+//! 3. **`--give-up` covers all risks of a broker.** Its log is still ranked, because the broker may
+//!    have returned, or may have the best log of another partition.
 //! 4. **`--accept-loss` covers only the logs that were read.** The operator has seen what those
 //!    lose. Wrong credentials, a timeout or a slow start must not elect an empty log.
 //! 5. **No empty replica is offered while a running replica is unread.** The unread log may be the
@@ -14,9 +14,8 @@
 //!    and the only copy of acknowledged records. So may a broker whose old disk is missing.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::time::Duration;
 
 use clap::Args;
 use quorate::protocol::messages::describe_offline_partitions::{
@@ -24,7 +23,7 @@ use quorate::protocol::messages::describe_offline_partitions::{
 };
 use quorate::types::{NodeId, Offset};
 use quorate_controller::__private::{
-    Evidence, KnownLog, LogEpochs, NoWinner, RecoveryMode, ReplicaEvidence, ReplicaPresence, decide,
+    Evidence, LogEpochs, Ranking, ReplicaEvidence, ReplicaPresence, Risk, RiskKind,
 };
 
 use crate::remote::rebalance::join_ids;
@@ -34,11 +33,11 @@ use crate::remote::rebalance::join_ids;
 pub struct Choices {
     /// Accept the loss of whatever only these brokers hold.
     #[arg(long, value_name = "ID,…", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
-    give_up: Vec<i32>,
-    /// Accept the proposed winners even if they lack records of the logs that were read. A log that
-    /// could not be read still needs --give-up or --winner.
+    pub(super) give_up: Vec<i32>,
+    /// Accept the proposed winners even if they lack records of the logs that were read, or those
+    /// logs are damaged. A log that could not be read still needs --give-up or --winner.
     #[arg(long)]
-    accept_loss: bool,
+    pub(super) accept_loss: bool,
     /// Elect the replica on this broker, whatever its log lacks.
     #[arg(long, value_name = "ID", requires = "topic", conflicts_with_all = ["give_up", "accept_loss"], value_parser = clap::value_parser!(i32).range(0..))]
     pub(super) winner: Option<i32>,
@@ -105,6 +104,27 @@ impl ComparedPartition {
         ComparedPartition { state, replicas: replicas.collect() }
     }
 
+    pub fn evidence(&self) -> Evidence<'_> {
+        Evidence::from_wire(&self.state, self.replicas.iter().map(Replica::evidence).collect())
+    }
+
+    /// The risks of electing `winner`, each with its broker.
+    pub fn risks(&self, winner: &Replica) -> Vec<(i32, RiskKind)> {
+        let evidence = self.evidence();
+        let ranking = Ranking::with_winner(&evidence, evidence.available(NodeId(winner.id())));
+        ranking.risks.iter().map(|Risk { replica, kind, .. }| (replica.id.0, *kind)).collect()
+    }
+
+    /// The best of the logs that are known. Any other can only be named.
+    fn best(&self) -> Option<&Replica> {
+        let mut evidence = self.evidence();
+        for unread in evidence.replicas.iter_mut().filter(|replica| replica.log.is_none()) {
+            unread.status = ReplicaPresence::Down;
+        }
+        let best = Ranking::new(&evidence).best?.id;
+        self.replicas.iter().find(|replica| replica.id() == best.0)
+    }
+
     /// Whether the command may advise the election of `replica` (rule 5).
     pub fn may_offer(&self, replica: &Replica) -> bool {
         let is_empty = replica.state.is_presumed_empty
@@ -121,6 +141,12 @@ impl Replica {
 
     pub fn is_unregistered(&self) -> bool {
         self.state.broker_epoch < 0
+    }
+
+    /// The metadata may not know the disk of a replica that cannot lead, and a new disk would then
+    /// pass for the replica's log.
+    pub fn needs_read(&self) -> bool {
+        self.state.can_lead && self.log.is_err()
     }
 
     fn is_running_and_unread(&self) -> bool {
@@ -140,29 +166,7 @@ impl Replica {
     }
 
     pub fn evidence(&self) -> ReplicaEvidence<'_> {
-        let status = match &self.state {
-            OfflineReplica { can_lead: true, .. } => ReplicaPresence::Available,
-            OfflineReplica { is_starting: true, .. } => ReplicaPresence::Starting,
-            _ if self.is_running => ReplicaPresence::Offline,
-            _ => ReplicaPresence::Down,
-        };
-        let log = self.log.as_ref().ok().map(|epochs| KnownLog {
-            epochs,
-            start: Offset(self.state.start),
-            syncs: false,
-            max_unsynced_entries: 0,
-            age: Duration::ZERO,
-        });
-        ReplicaEvidence {
-            id: NodeId(self.id()),
-            status,
-            is_registered: !self.is_unregistered(),
-            is_marked: self.state.is_marked,
-            is_last_leader: self.is_last_leader,
-            is_presumed_empty: self.state.is_presumed_empty,
-            log,
-            ..Default::default()
-        }
+        ReplicaEvidence::from_wire(&self.state, self.is_last_leader, self.log.as_ref().ok())
     }
 }
 
@@ -187,30 +191,22 @@ impl fmt::Display for Choices {
 
 impl Choices {
     pub fn propose<'a>(&self, partition: &'a ComparedPartition) -> Proposal<'a> {
-        let winner = match self.find_winner(partition) {
-            Ok(winner) => winner,
-            Err(reason) => {
-                return Proposal {
-                    partition,
-                    winner: None,
-                    outcome: Outcome::NoWinner(reason.to_string()),
-                };
+        let (winner, outcome) = match self.find_winner(partition) {
+            Ok(winner) => {
+                let risks = partition.risks(winner);
+                let is_accepted = risks.into_iter().all(|risk| self.accepts(partition, risk));
+                (Some(winner), if is_accepted { Outcome::Accepted } else { Outcome::Unproven })
             }
+            Err(reason) => (None, Outcome::NoWinner(reason)),
         };
+        Proposal { partition, winner, outcome }
+    }
 
-        // Rules 2 and 4.
-        // After a recovery, the controller would drop the tail of an earlier epoch too.
-        let is_covered = |other: &Replica| {
-            winner.contains(other)
-                || (self.accept_loss && other.log.is_ok())
-                || (partition.state.has_unknown_isr
-                    && winner.evidence().supersedes(&other.evidence()))
-        };
-        let mut kept = self.kept_replicas(partition);
-        let is_accepted = self.winner.is_some()
-            || kept.all(|other| is_covered(other) && !other.state.is_disk_missing);
-        let outcome = if is_accepted { Outcome::Accepted } else { Outcome::Unproven };
-        Proposal { partition, winner: Some(winner), outcome }
+    /// Rules 2 to 4.
+    fn accepts(&self, partition: &ComparedPartition, (broker, kind): (i32, RiskKind)) -> bool {
+        self.winner.is_some()
+            || self.is_given_up(partition, broker)
+            || (self.accept_loss && !needs_give_up(kind))
     }
 
     /// The ways to settle a partition, each with its options and the replica that they elect.
@@ -221,19 +217,14 @@ impl Choices {
         let mut alternatives = Vec::new();
 
         // The best of the logs that were read, with the fewest options that accept it.
-        let unread = self
-            .kept_replicas(partition)
-            .filter(|replica| replica.log.is_err() || replica.state.is_disk_missing);
-        let mut give_up: Vec<i32> =
-            self.give_up.iter().copied().chain(unread.map(Replica::id)).collect();
-        give_up.sort_unstable();
-
-        let mut choices = Choices { give_up, ..Choices::default() };
-        let Proposal { winner: best, outcome, .. } = choices.propose(partition);
-        let best = best.filter(|best| partition.may_offer(best));
+        let best = partition.best().filter(|best| partition.may_offer(best));
         if let Some(best) = best {
-            choices.accept_loss = outcome == Outcome::Unproven;
-            alternatives.push((choices, best));
+            let risks = partition.risks(best);
+            let unread = risks.iter().filter(|(_, kind)| needs_give_up(*kind)).map(|(id, _)| id);
+            let give_up: BTreeSet<i32> = unread.chain(&self.give_up).copied().collect();
+            let accept_loss = risks.iter().any(|(id, _)| !give_up.contains(id));
+            let give_up = give_up.into_iter().collect();
+            alternatives.push((Choices { give_up, accept_loss, ..Choices::default() }, best));
         }
 
         // Another replica is worth naming only if it may have something that better logs lack.
@@ -254,55 +245,62 @@ impl Choices {
         alternatives
     }
 
-    /// The first alternative of the undecided partitions, if it is the same for all of them.
+    /// The options that give each undecided partition its first alternative.
     ///
-    /// Different alternatives are not combined, because an option that one partition needs would
-    /// accept losses in the other partitions too.
+    /// An option covers only risks, and the first alternative of a partition covers all of those
+    /// that it has. So the options of the other partitions accept no further loss in it.
     pub fn common_alternative(&self, proposals: &[Proposal<'_>]) -> Option<Choices> {
         let undecided = proposals.iter().filter(|proposal| proposal.needs_decision());
-        let mut all = undecided.map(|proposal| self.alternatives(proposal.partition));
-        let (common, _) = all.clone().next()?.into_iter().next()?;
+        let all: Vec<_> = undecided.map(|proposal| self.alternatives(proposal.partition)).collect();
+        let firsts: Vec<&Choices> =
+            all.iter().map(|options| Some(&options.first()?.0)).collect::<Option<_>>()?;
+        let winner = firsts.first()?.winner;
 
         // A named winner must be the only choice. The option needs a topic, and would also override
         // the winners that are accepted but not elected yet.
         let topic = &proposals[0].partition.state.topic;
-        let can_name_winner = proposals.iter().all(|proposal| {
-            proposal.partition.state.topic == *topic
-                && (proposal.needs_decision() || proposal.outcome == Outcome::Elected)
-        });
-        let is_common = all.all(|alternatives| {
-            alternatives.first().is_some_and(|(first, _)| *first == common)
-                && (common.winner.is_none() || (can_name_winner && alternatives.len() == 1))
-        });
-        is_common.then_some(common)
+        let can_name_winner = all.iter().all(|options| options.len() == 1)
+            && proposals.iter().all(|proposal| {
+                proposal.partition.state.topic == *topic
+                    && (proposal.needs_decision() || proposal.outcome == Outcome::Elected)
+            });
+        if firsts.iter().any(|first| first.winner != winner)
+            || (winner.is_some() && !can_name_winner)
+        {
+            return None;
+        }
+
+        let give_up: BTreeSet<i32> =
+            firsts.iter().flat_map(|first| &first.give_up).copied().collect();
+        let accept_loss = firsts.iter().any(|first| first.accept_loss);
+        Some(Choices {
+            give_up: give_up.into_iter().collect(),
+            accept_loss,
+            winner,
+            ..Choices::default()
+        })
     }
 
-    fn find_winner<'a>(&self, partition: &'a ComparedPartition) -> Result<&'a Replica, NoWinner> {
-        let mut replicas = partition.replicas.iter();
-        let evidence = Evidence {
-            replicas: replicas.clone().map(Replica::evidence).collect(),
-            ..Default::default()
-        };
-        let given_up = replicas.clone().filter(|replica| self.is_given_up(partition, replica));
-        let given_up = Vec::from_iter(given_up.map(|replica| NodeId(replica.id())));
-        let mode = match self.winner {
-            Some(id) => RecoveryMode::Named(NodeId(id)),
-            None => RecoveryMode::Proposal { given_up: &given_up },
-        };
+    fn find_winner<'a>(&self, partition: &'a ComparedPartition) -> Result<&'a Replica, String> {
+        let mut able = partition.replicas.iter().filter(|replica| replica.state.can_lead);
+        if let Some(id) = self.winner {
+            let named = able.find(|replica| replica.id() == id);
+            return named.ok_or_else(|| format!("broker {id} has no replica that can lead now"));
+        }
 
-        let winner = match decide(&evidence, mode) {
-            Ok(winner) => replicas.find(|replica| replica.id() == winner.id.0),
-            // The new replicas of an emptied partition need no readable log.
-            Err(NoWinner::NoCandidate) if self.empties(partition) => {
-                replicas.find(|replica| replica.state.can_lead)
-            }
-            Err(reason) => return Err(reason),
-        };
-        winner.ok_or(NoWinner::NoCandidate)
+        // The log of a running broker is likely to arrive, so no other log is even proposed.
+        let mut unread = self.kept_replicas(partition).filter(|replica| replica.log.is_err());
+        if let Some(running) = unread.find(|it| it.state.can_lead || it.state.is_starting) {
+            return Err(format!("broker {} may run, but its log is not available", running.id()));
+        }
+
+        // The new replicas of an emptied partition need no readable log.
+        let best = partition.best().or_else(|| able.next().filter(|_| self.empties(partition)));
+        best.ok_or_else(|| "no replica can lead now".to_owned())
     }
 
-    fn is_given_up(&self, partition: &ComparedPartition, replica: &Replica) -> bool {
-        self.give_up.contains(&replica.id()) || self.empties(partition)
+    fn is_given_up(&self, partition: &ComparedPartition, broker: i32) -> bool {
+        self.give_up.contains(&broker) || self.empties(partition)
     }
 
     /// Whether `--empty-on` applies. It does not if an old broker has returned meanwhile.
@@ -317,8 +315,13 @@ impl Choices {
         &self,
         partition: &'a ComparedPartition,
     ) -> impl Iterator<Item = &'a Replica> {
-        partition.replicas.iter().filter(move |replica| !self.is_given_up(partition, replica))
+        partition.replicas.iter().filter(move |replica| !self.is_given_up(partition, replica.id()))
     }
+}
+
+/// Whether the command cannot show what the replica would lose.
+fn needs_give_up(kind: RiskKind) -> bool {
+    matches!(kind, RiskKind::Unknown | RiskKind::NewDisk)
 }
 
 #[cfg(test)]
@@ -364,6 +367,7 @@ pub(super) mod tests {
                 broker_epoch: if matches!(state, Unregistered) { -1 } else { 7 },
                 is_starting: matches!(state, Starting | Sick(..)),
                 is_presumed_empty: matches!(state, Rescued(..) | Compacted(..) | UnreadNewDisk),
+                trust: 0,
                 can_lead: !matches!(state, Sick(..) | Down | Starting | Unregistered),
                 start: match state {
                     Log(start, _) | Rescued(start, _) | Sick(start, _) => start,
@@ -400,7 +404,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn by_default_only_a_log_that_contains_all_others_is_accepted() {
+    fn once_new_disks_are_given_up_only_a_log_that_contains_all_others_is_accepted() {
         let many_epochs = Vec::from_iter((50..82).rev().map(|epoch| (epoch, i64::from(epoch))));
         for (states, expected) in [
             ([EMPTY, SHORT, LONG], Some((3, true))),
@@ -411,6 +415,7 @@ pub(super) mod tests {
             ([Down, Down, Down], None),
             // A deposed leader's longer tail, and figure 8 of the Raft paper.
             ([EMPTY, LONG, NEWER], Some((3, false))),
+            ([NEWER, LONG, SHORT], Some((1, true))),
             ([LONG, SHORT, NEWER], Some((1, false))),
             // An expired log keeps its offsets.
             ([EMPTY, SHORT, Log(15, &[(0, 15)])], Some((3, true))),
@@ -428,10 +433,13 @@ pub(super) mod tests {
             ([Rescued(15, &[(0, 20)]), SHORT, LONG], Some((3, true))),
             ([Rescued(15, &[(0, 30)]), SHORT, LONG], Some((1, false))),
             ([Rescued(0, &[(0, 30)]), SHORT, LONG], Some((1, true))),
-            ([Log(15, &[(0, 20)]), Log(5, &[(0, 20)]), SHORT], Some((2, true))),
-            // The last leader's files may be outdated, or the later log is an abandoned branch.
-            ([Rescued(0, &[(0, 20)]), SHORT, NEWER], None),
-            ([Rescued(0, &[(1, 20), (0, 10)]), SHORT, Log(0, &[(2, 40), (0, 30)])], None),
+            ([Log(15, &[(0, 20)]), Log(5, &[(0, 20)]), SHORT], Some((1, true))),
+            // The last leader's files may be outdated, so they decide nothing.
+            ([Rescued(0, &[(0, 20)]), SHORT, NEWER], Some((3, true))),
+            (
+                [Rescued(0, &[(1, 20), (0, 10)]), LONG, Log(0, &[(2, 40), (0, 15)])],
+                Some((3, false)),
+            ),
             ([Rescued(0, &[(0, 10)]), SHORT, NEWER], Some((3, true))),
             // An unregistered broker may still have the only records.
             ([Unregistered, Unregistered, Rescued(0, &[])], Some((3, false))),
@@ -444,7 +452,14 @@ pub(super) mod tests {
             ([LONG, Sick(0, &[(0, 20)]), SHORT], Some((1, true))),
             ([LONG, Sick(0, &[(0, 30)]), SHORT], Some((1, false))),
         ] {
-            assert_eq!(propose(&Choices::default(), states), expected, "{states:?}");
+            let has_new_disk =
+                |id: &i32| matches!(states[*id as usize - 1], Rescued(..) | Compacted(..));
+            let give_up = (1..=3).filter(has_new_disk).collect();
+            assert_eq!(
+                propose(&Choices { give_up, ..Choices::default() }, states),
+                expected,
+                "{states:?}"
+            );
         }
     }
 
@@ -468,12 +483,12 @@ pub(super) mod tests {
             ([Rescued(15, &[(0, 30)]), Starting, Down], &[]),
             ([UnreadNewDisk, Unread, Unread], &["--winner 2", "--winner 3"]),
             ([UnreadNewDisk, Down, Down], &[]),
-            ([Rescued(0, &[]), Down, Purged(20)], &["--give-up 2 --accept-loss"]),
+            ([Rescued(0, &[]), Down, Purged(20)], &["--give-up 1,2"]),
             ([EMPTY, Starting, SHORT], &["--give-up 2"]),
-            ([Rescued(0, &[]), Down, Down], &["--give-up 2,3"]),
-            ([Rescued(15, &[(0, 30)]), SHORT, LONG], &["--accept-loss", "--winner 3"]),
-            ([Rescued(0, &[(0, 20)]), SHORT, NEWER], &["--winner 3", "--winner 1"]),
-            ([Unregistered, Unregistered, Rescued(0, &[])], &["--give-up 1,2"]),
+            ([Rescued(0, &[]), Down, Down], &["--give-up 1,2,3"]),
+            ([Rescued(15, &[(0, 30)]), SHORT, LONG], &["--give-up 1 --accept-loss", "--winner 3"]),
+            ([Rescued(0, &[(0, 20)]), SHORT, NEWER], &["--give-up 1", "--winner 1"]),
+            ([Unregistered, Unregistered, Rescued(0, &[])], &["--give-up 1,2,3"]),
             ([Unregistered, EMPTY, EMPTY], &["--give-up 1"]),
             ([Unregistered, SHORT, SHORT], &["--give-up 1"]),
             ([Down, Down, Down], &[]),
@@ -494,8 +509,7 @@ pub(super) mod tests {
 
     #[test]
     fn a_missing_disk_must_be_given_up() {
-        let mut partition = partition(0, [SHORT, Rescued(0, &[]), SHORT]);
-        partition.replicas[1].state.is_disk_missing = true;
+        let partition = partition(0, [SHORT, Rescued(0, &[]), SHORT]);
         let accept = Choices { accept_loss: true, ..Choices::default() };
         assert_eq!(accept.propose(&partition).outcome, Outcome::Unproven);
 
@@ -505,13 +519,14 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn with_an_unknown_isr_the_highest_epoch_wins_once_the_absent_broker_is_given_up() {
+    fn with_an_unknown_isr_the_highest_epoch_proves_nothing() {
         let mut partition = partition(0, [LONG, NEWER, Down]);
         partition.state.has_unknown_isr = true;
         partition.replicas[0].is_last_leader = false;
 
-        for (give_up, outcome) in [(vec![], Outcome::Unproven), (vec![3], Outcome::Accepted)] {
-            let proposal = Choices { give_up, ..Choices::default() }.propose(&partition);
+        for (accept_loss, outcome) in [(false, Outcome::Unproven), (true, Outcome::Accepted)] {
+            let choices = Choices { give_up: vec![3], accept_loss, ..Choices::default() };
+            let proposal = choices.propose(&partition);
             assert_eq!((proposal.winner.map(Replica::id), proposal.outcome), (Some(2), outcome));
         }
     }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use quorate::protocol::messages::describe_offline_partitions::OfflinePartition;
-use quorate_controller::__private::LogEpochs;
+use quorate_controller::__private::{LogEpochs, RiskKind};
 use serde_json::json;
 
 use super::proposal::{Choices, ComparedPartition, Outcome, Proposal, Replica};
@@ -37,7 +37,8 @@ pub fn accepted_lines(proposals: &[Proposal<'_>]) -> Vec<String> {
         let (Some(winner), Outcome::Accepted) = (winner, outcome) else { continue };
         let start = format!("{}: broker {} wins", partition_name(partition), winner.id());
 
-        if partition.replicas.iter().all(|other| winner.contains(other)) {
+        if partition.replicas.iter().all(|other| describe_loss(partition, winner, other).is_none())
+        {
             lossless.push(format!("{start}, and has all that the others have"));
             if proposals.len() <= MAX_DETAILED_PARTITIONS {
                 lossless.extend(replica_lines(partition, Some(winner)));
@@ -159,7 +160,7 @@ fn decision_lines(
         ));
         for other in &partition.replicas {
             lines.extend(
-                describe_loss(winner, other)
+                describe_loss(partition, winner, other)
                     .map(|loss| format!("      broker {}: {loss}", other.id())),
             );
         }
@@ -260,7 +261,7 @@ fn replica_lines(partition: &ComparedPartition, winner: Option<&Replica>) -> Vec
             Ok(log) => format!(": the log {}, but the replica cannot lead now", describe_log(log)),
             Err(reason) => format!(": the log is unknown, because {reason}"),
         };
-        if let Some(loss) = winner.and_then(|winner| describe_loss(winner, replica)) {
+        if let Some(loss) = winner.and_then(|winner| describe_loss(partition, winner, replica)) {
             line += &format!("; {loss}");
         }
         line
@@ -295,7 +296,7 @@ pub fn print_json(proposals: &[Proposal<'_>], offline: usize) {
                 "isLastLeader": replica.is_last_leader,
                 "isPresumedEmpty": replica.state.is_presumed_empty,
                 "lastEpoch": log.and_then(LogEpochs::last_entry).map(|(epoch, _)| epoch.0),
-                "loss": proposal.winner.and_then(|winner| describe_loss(winner, replica)),
+                "loss": proposal.winner.and_then(|winner| describe_loss(proposal.partition, winner, replica)),
                 "start": log.map(|log| log.start.0),
             })
         }).collect();
@@ -329,7 +330,35 @@ fn reason(outcome: &Outcome) -> Option<&str> {
 }
 
 /// What the election of `winner` may erase on `replica`.
-fn describe_loss(winner: &Replica, replica: &Replica) -> Option<String> {
+fn describe_loss(
+    partition: &ComparedPartition,
+    winner: &Replica,
+    replica: &Replica,
+) -> Option<String> {
+    let risks = partition.risks(winner);
+    let is_damaged = [RiskKind::Suspect, RiskKind::Mending]
+        .iter()
+        .any(|kind| risks.contains(&(replica.id(), *kind)));
+    let damage = replica.log.as_ref().ok().filter(|_| is_damaged).map(|log| {
+        let (end, committed_end) = (log.end(), replica.state.committed_end);
+        match replica.state.trust {
+            _ if committed_end > end.0 => format!(
+                "its records from offset {end} on are damaged or missing, and were committed up to \
+                 offset {committed_end}"
+            ),
+            -1 => format!(
+                "this older controller does not say whether it has damaged records from offset {end} on"
+            ),
+            _ => format!("it may have lost records from offset {end} on"),
+        }
+    });
+
+    let losses: Vec<String> = describe_cut(winner, replica).into_iter().chain(damage).collect();
+    (!losses.is_empty()).then(|| losses.join(", and "))
+}
+
+/// The readable records of `replica` that `winner` may lack.
+fn describe_cut(winner: &Replica, replica: &Replica) -> Option<String> {
     if winner.contains(replica) {
         return None;
     }
@@ -380,7 +409,7 @@ mod tests {
         partitions[7] = partition(7, [SHORT, SHORT, Down]);
         partitions[42] = partition(42, [Rescued(15, &[(0, 30)]), SHORT, LONG]);
 
-        let choices = Choices::default();
+        let choices = Choices { give_up: vec![1], ..Choices::default() };
         let proposals: Vec<_> =
             partitions.iter().map(|partition| choices.propose(partition)).collect();
         let accepted = accepted_lines(&proposals);
@@ -390,22 +419,53 @@ mod tests {
         );
 
         let summary =
-            summary_lines(&proposals, 100, &choices, &Default::default(), |_| unreachable!())
+            summary_lines(&proposals, 100, &choices, &Default::default(), Choices::to_string)
                 .join("\n");
         let mut rest = summary.as_str();
         for expected in [
             "elect the winners of 98 of them",
             "t-7 needs a decision",
             "First start broker 3",
-            "t --partition 7 --give-up 3",
+            "t --partition 7 --give-up 1,3",
             "t-42 needs a decision",
             "starts at offset 15 and ends at offset 30",
-            "t --partition 42 --accept-loss",
+            "t --partition 42 --give-up 1 --accept-loss",
             "broker 3: its records before offset 15 would be lost",
             "t --partition 42 --winner 3",
             "broker 1: its records from offset 20 on would be lost",
+            "settles all 2 partitions",
+            "--give-up 1,3 --accept-loss",
         ] {
             rest = rest.split_once(expected).unwrap_or_else(|| panic!("{expected}:\n{summary}")).1;
+        }
+    }
+
+    #[test]
+    fn damage_in_all_logs_is_named_and_needs_consent() {
+        // The trust, the watermark, and the text. A controller of 0.3 sends neither.
+        for (trust, committed_end, expected) in [
+            (
+                4,
+                500,
+                "from offset 10 on are damaged or missing, and were committed up to offset 500",
+            ),
+            (3, 0, "it may have lost records from offset 10 on"),
+            (-1, 0, "does not say whether it has damaged records from offset 10 on"),
+        ] {
+            let mut partition = partition(0, [SHORT; 3]);
+            for Replica { state, .. } in &mut partition.replicas {
+                (state.epochs, state.trust, state.committed_end) =
+                    (Some(vec![]), trust, committed_end);
+            }
+
+            let choices = Choices::default();
+            let proposal = choices.propose(&partition);
+            assert_eq!(proposal.outcome, Outcome::Unproven);
+            let text = decision_lines(&proposal, &choices, &Default::default()).join("\n");
+            assert!(
+                text.contains(expected) && text.contains("0 --accept-loss --execute"),
+                "{text}"
+            );
         }
     }
 
@@ -436,20 +496,21 @@ mod tests {
     }
 
     #[test]
-    fn one_command_is_printed_if_the_same_options_settle_all_undecided_partitions() {
+    fn one_command_is_printed_if_options_can_settle_all_undecided_partitions() {
         let new_disk = Rescued(0, &[]);
         let one_down = [new_disk, LONG, Down];
         let no_epoch_cache = [new_disk, Unread, Unread];
         let only_copy_unread = [new_disk, Unread, new_disk];
-        let decided = [new_disk, SHORT, LONG];
+        let decided = [SHORT, SHORT, LONG];
 
         for (first, others, expected) in [
-            (one_down, one_down, Some("--give-up 3")),
-            (decided, one_down, Some("--give-up 3")),
+            (one_down, one_down, Some("--give-up 1,3")),
+            (decided, one_down, Some("--give-up 1,3")),
             (only_copy_unread, only_copy_unread, Some("--winner 2")),
-            // The options differ.
-            ([new_disk, Down, LONG], one_down, None),
-            ([Rescued(15, &[(0, 30)]), LONG, Down], one_down, None),
+            // The options of the partitions are combined.
+            ([new_disk, Down, LONG], one_down, Some("--give-up 1,2,3")),
+            ([Rescued(15, &[(0, 30)]), LONG, Down], one_down, Some("--give-up 1,3 --accept-loss")),
+            (only_copy_unread, one_down, None),
             ([Down, Down, Down], one_down, None),
             // Broker 2 would also win the first partition, and lose records there.
             (decided, only_copy_unread, None),

@@ -30,7 +30,7 @@ pub fn read_missing_logs(
 ) {
     let mut by_broker: BTreeMap<i32, Unread<'_>> = BTreeMap::new();
     for ComparedPartition { state, replicas } in partitions {
-        for replica in replicas.iter_mut().filter(|replica| replica.log.is_err()) {
+        for replica in replicas.iter_mut().filter(|replica| replica.needs_read()) {
             let unread = by_broker.entry(replica.id()).or_default();
             unread.replicas.push(replica);
             unread.logs.push(WantedLog {

@@ -9,6 +9,7 @@ use quorate_metadata::balancing::REPLACE_AFTER_CONFIG;
 use quorate_metadata::{MetadataImage, Partition, PartitionId};
 use quorate_types::{DirectoryId, NodeId};
 
+use super::FORCED_ELECTION_TIMEOUT;
 use super::evidence::{Evidence, KnownLog, LogAccess, ReplicaEvidence, ReplicaPresence};
 use crate::partitions::active_brokers::ActiveBrokers;
 use crate::replication::reported_logs::ReceivedReport;
@@ -18,7 +19,8 @@ pub(in crate::replication) fn has_repair_key(image: &MetadataImage) -> bool {
     image.configs().cluster_config(REPLACE_AFTER_CONFIG).is_some()
 }
 
-/// What the controller knows of a partition. `timeout` is that of rule 3.
+/// What the controller knows of a partition. `timeout` is how long it awaits a replica that it may
+/// skip.
 pub(in crate::replication) fn collect_evidence<'a>(
     active: ActiveBrokers<'a>,
     id: PartitionId,
@@ -27,41 +29,65 @@ pub(in crate::replication) fn collect_evidence<'a>(
 ) -> Evidence<'a> {
     let logs = &active.managers.reported_logs;
     let reports = logs.partitions.get(&id).map_or(&[][..], Vec::as_slice);
-    let has_elr = active.image.features().is_elr_enabled();
-    let replicas =
-        partition.replicas.iter().map(|node| collect_replica(active, partition, reports, *node));
+    let report_of = |node| current_report(active.image, partition, reports, node);
+    let collect = |node: &NodeId| collect_replica(active, partition, report_of(*node), *node);
 
-    // A change of the minimum clears the last leader, and an unfinished copy does not count.
     let topic = active.image.topics().by_id(id.topic);
     let min_isr = topic.and_then(|topic| Durability::new(active.image).min_isr(Some(topic.name())));
     let older_count = partition.replicas.len().saturating_sub(partition.adding.len());
-    let commits_need_follower = min_isr.unwrap_or(1).min(older_count) > 1
-        && partition.last_known_elr.len().max(partition.isr.len()) == 1;
-
-    Evidence {
-        replicas: replicas.collect(),
-        reported_logs: reports.iter().filter_map(|report| report.log.as_ref()).collect(),
-        is_last_leader_next: has_elr && partition.isr.is_empty() && partition.elr.is_empty(),
-        commits_need_follower,
-        has_spare_copy: min_isr.unwrap_or(1) > 1 && older_count > 2,
+    let mut registered =
+        partition.replicas.iter().filter(|node| active.image.broker(**node).is_some());
+    let mut evidence = Evidence {
+        replicas: partition.replicas.iter().map(collect).collect(),
+        has_watermarks: registered.all(|node| has_watermarks(active.image, *node)),
         has_unknown_isr: partition.has_unknown_isr(),
-        has_elr,
-        timeout,
+        commits_need_follower: min_isr.unwrap_or(1).min(older_count) > 1,
+        has_repair_key: has_repair_key(active.image),
+        ..Default::default()
+    };
+
+    let of_leader = evidence.last_leader().and_then(|leader| report_of(leader.id));
+    evidence.is_last_leader_behind = of_leader.is_some_and(|own| is_behind(own, reports));
+
+    // The timeout restarts with each replica that can lead again, because the others may be
+    // following it. A node that hangs or keeps restarting prolongs nothing.
+    let age_of = |node| Some(active.now.since(report_of(node)?.received_at));
+    let youngest = evidence.candidates().filter_map(|replica| age_of(replica.id)).min();
+    evidence.has_timed_out = youngest.is_some_and(|age| age >= timeout);
+
+    // A stock broker sends nothing while it loads its logs, so nobody is expected beside one.
+    let can_all_report = !evidence.has(|replica| replica.source != LogAccess::Report);
+    let oldest = partition.replicas.iter().filter_map(|node| age_of(*node)).max();
+    for replica in &mut evidence.replicas {
+        let process = logs.brokers.get(&replica.id);
+        let started_at = process.map_or(logs.active_since, |broker| broker.first_contact);
+        let times = [oldest, age_of(replica.id), Some(active.now.since(started_at))];
+        let is_early = times.into_iter().flatten().any(|time| time < FORCED_ELECTION_TIMEOUT);
+        replica.is_expected = can_all_report && replica.is_running() && is_early;
     }
+    evidence
+}
+
+/// A follower with more entries shows that the last leader has lost some, but not how many. The
+/// report of an earlier process proves that too. Only a leader that sends before its own sync can
+/// lose an uncommitted tail.
+fn is_behind(of_leader: &ReceivedReport, reports: &[ReceivedReport]) -> bool {
+    let Some(log) = &of_leader.log else { return false };
+    let sent_end = log.end().0.saturating_add(of_leader.max_unsynced_entries.max(0).into());
+    let mut others = reports.iter().filter_map(|report| report.log.as_ref());
+    others.any(|other| other.contains(log) != Some(false) && other.end().0 > sent_end)
 }
 
 fn collect_replica<'a>(
     active: ActiveBrokers<'a>,
     partition: &Partition,
-    reports: &'a [ReceivedReport],
+    report: Option<&'a ReceivedReport>,
     id: NodeId,
 ) -> ReplicaEvidence<'a> {
     let logs = &active.managers.reported_logs;
-    let process = logs.brokers.get(&id);
     let status = replica_status(active, partition, id);
-    let report = current_report(active.image, partition, reports, id);
 
-    let can_report = process.is_none_or(|broker| broker.can_report)
+    let can_report = logs.brokers.get(&id).is_none_or(|broker| broker.can_report)
         && report.is_none_or(|report| report.log.is_some());
     let source = match (logs.is_stock(id), can_report) {
         (true, _) => LogAccess::Read,
@@ -73,48 +99,39 @@ fn collect_replica<'a>(
             epochs,
             start: epochs.start,
             syncs: report.is_durable,
-            max_unsynced_entries: report.max_unsynced_entries,
-            age: active.now.since(report.received_at),
+            trust: has_watermarks(active.image, id).then_some(report.trust),
+            committed_end: report.committed_end,
         })
     });
     let is_unread = status == ReplicaPresence::Available && report.is_none();
 
-    let has_watermarks = has_watermarks(active.image, id);
-    let trust = report.filter(|_| has_watermarks && log.is_some()).map(|report| report.trust);
-    let is_in_elr = partition.is_in_elr(id);
+    // The placeholder of lost entries hides a later change of the disk. Only the disk that was
+    // mended knows that it has left the ELR in this epoch.
+    let has_lost_files = partition.directory(id) == Some(DirectoryId::INCOMPLETE);
+    let was_in_elr = report.is_some_and(|report| report.was_in_elr);
+    let is_mended = has_lost_files && was_in_elr && report.is_some_and(|it| !it.trust.is_suspect());
 
-    // Without ELR, the last leader stays in the ISR. It had all records, however new it is.
+    // Without ELR, the last leader stays in the ISR, and the other lists may be outdated.
+    let has_elr = active.image.features().is_elr_enabled();
     let is_last_leader = match (partition.isr.as_slice(), partition.last_known_elr.as_slice()) {
-        (_, [leader]) | ([leader], _) => *leader == id,
+        ([leader], _) => *leader == id,
+        (_, [leader]) => *leader == id && has_elr,
         _ => false,
     };
-    let is_copy = partition.is_unfinished_copy(id) && !is_last_leader;
-
-    // The heartbeats of an active broker do not count, because its replica may be offline.
-    let last_contact =
-        process.map(|broker| broker.last_contact).filter(|_| active.get(id).is_none());
-    let first_contact = process.map_or(logs.active_since, |broker| broker.first_contact);
     ReplicaEvidence {
         id,
         status,
         is_registered: active.image.broker(id).is_some(),
         is_marked: active.is_marked(id),
         is_last_leader,
-        is_eligible: partition.is_in_isr(id)
-            || (is_in_elr && trust.is_none_or(|trust| trust == LogTrust::Intact)),
-        is_in_elr: is_in_elr || report.is_some_and(|report| report.was_in_elr),
-        has_watermarks,
-        trust,
+        is_eligible: partition.is_in_isr(id) || (has_elr && partition.is_in_elr(id)) || was_in_elr,
         is_being_added: partition.adding.contains(&id),
-        is_unfinished_copy: is_copy && has_repair_key(active.image),
-        is_presumed_empty: partition.is_presumed_empty(id),
-        has_new_disk: partition.is_presumed_empty(id)
-            && partition.directory(id) != Some(DirectoryId::INCOMPLETE),
+        is_presumed_empty: partition.is_presumed_empty(id) && !is_mended,
+        has_new_disk: partition.is_presumed_empty(id) && !has_lost_files,
         source,
         log,
         read_error: logs.read_failure(id).filter(|_| is_unread).map(|failure| &*failure.error),
-        running_for: active.now.since(first_contact),
-        silent_for: last_contact.map(|at| active.now.since(at)),
+        is_expected: false,
     }
 }
 
@@ -177,7 +194,7 @@ fn current_report<'a>(
 ) -> Option<&'a ReceivedReport> {
     let registered = image.broker(id)?;
 
-    // Rule 9.
+    // Until the metadata knows the disk, a backup on a new disk would pass for the replica's log.
     let is_known = |disk: DirectoryId| disk.is_placeholder() || registered.has_online_dir(disk);
     if !partition.directory(id).is_none_or(is_known) {
         return None;

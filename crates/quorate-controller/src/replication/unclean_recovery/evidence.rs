@@ -3,10 +3,8 @@
 //! The controller collects the evidence from its state, and `quorate topics
 //! elect` from the controller's description. The methods state facts, and decide nothing.
 
-use std::time::Duration;
-
 use quorate_metadata::__private::watermarks::LogTrust;
-use quorate_types::{NodeId, Offset};
+use quorate_types::{LeaderEpoch, NodeId, Offset};
 
 use crate::replication::log_epochs::LogEpochs;
 
@@ -15,20 +13,18 @@ use crate::replication::log_epochs::LogEpochs;
 pub struct Evidence<'a> {
     /// The replicas, the preferred one first.
     pub replicas: Vec<ReplicaEvidence<'a>>,
-    /// The last log that each broker has reported in this outage, also by an earlier process.
-    pub reported_logs: Vec<&'a LogEpochs>,
-    /// Whether Kafka would elect the last leader, because the ISR and the ELR are or become empty.
-    pub is_last_leader_next: bool,
-    /// Whether the last leader has committed nothing alone, because the minimum ISR is above 1.
-    pub commits_need_follower: bool,
-    /// Whether one replica can stay away while a commit still has a copy, and another log is left.
-    pub has_spare_copy: bool,
+    /// Whether the replicas store watermarks, as those of `quorate::store` do.
+    pub has_watermarks: bool,
     /// Whether a recovery of the controllers has forgotten the ISR, the ELR and the last leader.
     pub has_unknown_isr: bool,
-    /// Whether the feature ELR is on.
-    pub has_elr: bool,
-    /// How long an election waits for a replica that is down, if it may skip that replica.
-    pub timeout: Duration,
+    /// Whether the minimum ISR and the number of replicas are above 1.
+    pub commits_need_follower: bool,
+    /// Whether a report in this outage shows entries that the last leader must have lost.
+    pub is_last_leader_behind: bool,
+    /// Whether the repair is on, or has been on and may have left copies behind.
+    pub has_repair_key: bool,
+    /// Whether the logs of the replicas that can lead have been known for the timeout.
+    pub has_timed_out: bool,
 }
 
 /// What is known of one replica.
@@ -44,21 +40,13 @@ pub struct ReplicaEvidence<'a> {
     pub is_marked: bool,
     /// Whether the replica has led last.
     pub is_last_leader: bool,
-    /// Whether the replica is in the ISR or the ELR, unless it reports a crash or a loss since.
+    /// Whether the replica is in the ISR or the ELR, or has left the ELR to be mended.
     pub is_eligible: bool,
-    /// Whether the replica is in the ELR, or has left it since the last leadership.
-    pub is_in_elr: bool,
-    /// Whether the replica stores a watermark.
-    pub has_watermarks: bool,
-    /// What that watermark shows, once the replica has reported its log.
-    pub trust: Option<LogTrust>,
     /// Whether a reassignment is adding the replica.
     pub is_being_added: bool,
-    /// Whether the replica is being added, and was never known to be complete.
-    pub is_unfinished_copy: bool,
     /// Whether the replica has a new disk, or has lost files.
     pub is_presumed_empty: bool,
-    /// Whether the replica has a new disk. Its old disk may still return.
+    /// Whether the replica is on another disk than its last one, which may still return.
     pub has_new_disk: bool,
     /// How the log can become known.
     pub source: LogAccess,
@@ -66,10 +54,8 @@ pub struct ReplicaEvidence<'a> {
     pub log: Option<KnownLog<'a>>,
     /// Why the log of an available stock broker is unknown, if its reads keep failing.
     pub read_error: Option<&'a str>,
-    /// The time since the first contact with the broker's process.
-    pub running_for: Duration,
-    /// The time since the last contact with a broker that is not active.
-    pub silent_for: Option<Duration>,
+    /// Whether the replica runs, and has had only a few seconds to report and to be unfenced.
+    pub is_expected: bool,
 }
 
 /// Whether a replica runs, and can lead.
@@ -111,10 +97,10 @@ pub struct KnownLog<'a> {
     pub start: Offset,
     /// Whether the log loses no acknowledged entry in a crash.
     pub syncs: bool,
-    /// How many uncommitted entries a crash can have taken from such a log while it led.
-    pub max_unsynced_entries: i32,
-    /// The time since the log became known.
-    pub age: Duration,
+    /// What the log's watermark shows, if it has one.
+    pub trust: Option<LogTrust>,
+    /// The watermark of a log that lacks committed entries, and otherwise 0.
+    pub committed_end: Offset,
 }
 
 impl<'a> ReplicaEvidence<'a> {
@@ -132,14 +118,29 @@ impl<'a> ReplicaEvidence<'a> {
         !self.is_presumed_empty && (self.is_running() || self.status == ReplicaPresence::Unheard)
     }
 
-    /// Whether the replica is known to have all committed records.
-    pub(crate) fn is_complete(&self) -> bool {
-        self.is_eligible && !self.is_presumed_empty
+    /// Whether the replica is being added, and was never known to be complete.
+    pub(crate) fn is_copy(&self) -> bool {
+        self.is_being_added && !self.is_eligible && !self.is_last_leader
     }
 
-    /// Whether the replica has reported a log that its watermark confirms.
+    pub(crate) fn trust(&self) -> Option<LogTrust> {
+        self.log?.trust
+    }
+
+    /// Whether the replica is known to have lost entries, or to be on another disk.
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.is_presumed_empty || self.trust().is_some_and(LogTrust::is_suspect)
+    }
+
+    /// Whether the replica should have all committed records.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.is_eligible && !self.is_suspect()
+    }
+
+    /// Whether the replica has reported a log that its watermark confirms. An earlier disk agrees
+    /// with its own watermark, but lacks what was committed since.
     pub(crate) fn is_trusted(&self) -> bool {
-        self.trust.is_some_and(|trust| !trust.is_suspect())
+        self.trust().is_some() && !self.is_suspect()
     }
 
     /// Whether the replica still has its disk and its files, and its log loses nothing in a crash.
@@ -151,13 +152,8 @@ impl<'a> ReplicaEvidence<'a> {
         self.log.map(|log| log.epochs)
     }
 
-    /// The log, if the replica can lead now.
-    pub(crate) fn candidate_log(&self) -> Option<&'a LogEpochs> {
-        self.epochs().filter(|_| self.is_available())
-    }
-
-    pub(crate) fn has_entries(&self) -> bool {
-        self.epochs().is_some_and(|log| log.last_entry().is_some())
+    pub(crate) fn last_entry(&self) -> Option<(LeaderEpoch, Offset)> {
+        self.epochs()?.last_entry()
     }
 
     /// Whether the election of this replica is proven to erase nothing on `other`.
@@ -174,13 +170,6 @@ impl<'a> ReplicaEvidence<'a> {
             (None, Some(theirs)) => theirs.end() == Offset::ZERO,
             (_, None) => self.id == other.id,
         }
-    }
-
-    /// Whether this replica covers `other`, or has entries of a later epoch.
-    pub fn supersedes(&self, other: &ReplicaEvidence<'_>) -> bool {
-        let last_epoch = |replica: &ReplicaEvidence| Some(replica.epochs()?.last_entry()?.0);
-        let epochs = last_epoch(self).zip(last_epoch(other));
-        self.covers(other) || epochs.is_some_and(|(own, theirs)| own > theirs)
     }
 
     /// Whether this replica has everything of `other`, and more.
@@ -200,107 +189,43 @@ impl<'a> ReplicaEvidence<'a> {
 }
 
 impl<'a> Evidence<'a> {
-    pub(crate) fn replica(&self, id: NodeId) -> Option<&ReplicaEvidence<'a>> {
-        self.replicas.iter().find(|replica| replica.id == id)
+    /// The replica on this broker, if it can lead now.
+    pub fn available(&self, id: NodeId) -> Option<&ReplicaEvidence<'a>> {
+        self.replicas.iter().find(|replica| replica.id == id && replica.is_available())
     }
 
     pub(crate) fn last_leader(&self) -> Option<&ReplicaEvidence<'a>> {
         self.replicas.iter().find(|replica| replica.is_last_leader)
     }
 
-    /// The replicas that can lead now, with their logs.
-    pub(crate) fn candidates(
-        &self,
-    ) -> impl DoubleEndedIterator<Item = (&ReplicaEvidence<'a>, &'a LogEpochs)> + Clone {
-        self.replicas.iter().filter_map(|replica| Some((replica, replica.candidate_log()?)))
+    /// Whether any replica meets a condition.
+    pub(crate) fn has(&self, condition: impl Fn(&ReplicaEvidence<'a>) -> bool) -> bool {
+        self.replicas.iter().any(condition)
     }
 
-    /// The ids of the replicas that meet a condition.
-    pub(crate) fn ids(&self, condition: impl Fn(&ReplicaEvidence<'a>) -> bool) -> Vec<NodeId> {
-        self.replicas
-            .iter()
-            .filter(|replica| condition(replica))
-            .map(|replica| replica.id)
-            .collect()
+    /// A replica whose report is due may hang, so it is ranked only if no comparison is certain to
+    /// follow.
+    pub(crate) fn can_win(&self, replica: &ReplicaEvidence<'_>) -> bool {
+        replica.is_available()
+            && (replica.log.is_some()
+                || self.replicas.len() == 1
+                || self.has(|other| other.source != LogAccess::Report))
     }
 
-    pub(crate) fn are_all_presumed_empty(&self) -> bool {
-        self.replicas.iter().all(|replica| replica.is_presumed_empty)
+    pub(crate) fn candidates(&self) -> impl DoubleEndedIterator<Item = &ReplicaEvidence<'a>> {
+        self.replicas.iter().filter(|replica| self.can_win(replica))
     }
 
-    /// The time since each known log has become known.
-    pub(crate) fn log_ages(&self) -> impl Iterator<Item = Duration> {
-        self.replicas.iter().filter_map(|replica| Some(replica.log?.age))
+    pub(crate) fn has_only_copies(&self) -> bool {
+        self.candidates().all(ReplicaEvidence::is_copy)
     }
 
-    /// Whether a replica that has or may have led last is presumed empty. Its old disk may hold
-    /// records that no other disk has.
-    pub(crate) fn may_have_lost_leaders_disk(&self) -> bool {
-        match self.last_leader() {
-            Some(leader) => leader.is_presumed_empty,
-            None => self.replicas.iter().any(|replica| replica.is_presumed_empty),
-        }
-    }
-
-    /// Whether the old disk of `replica` may hold records that no other disk has.
-    pub(crate) fn is_disk_missing(&self, replica: &ReplicaEvidence<'_>) -> bool {
-        // If the leader syncs and commits nothing alone, a follower has synced each commit too.
-        let has_other_copy = replica.is_last_leader
-            && self.commits_need_follower
-            && replica.log.is_some_and(|log| log.syncs || replica.has_watermarks)
-            && self.ids(|other| other.is_presumed_empty) == [replica.id];
-        let is_replaceable =
-            has_other_copy || self.last_leader().is_some_and(ReplicaEvidence::is_durable);
-        replica.has_new_disk && !is_replaceable && !self.are_all_presumed_empty()
-    }
-
-    /// The available stock brokers whose logs an automatic election lacks.
-    pub(crate) fn logs_to_read(&self) -> Vec<NodeId> {
-        let is_compared = self.has_stock_logs()
-            && !self.replicas.iter().any(ReplicaEvidence::is_complete)
-            && !self.may_have_lost_leaders_disk();
-        self.ids(|replica| {
-            let is_unread = replica.source == LogAccess::Read && replica.log.is_none();
-            (is_compared || self.has_unknown_isr) && is_unread && replica.is_available()
-        })
-    }
-
-    /// Whether the logs are compared although some are those of stock brokers.
-    pub(crate) fn has_stock_logs(&self) -> bool {
-        let has_source = |source| self.replicas.iter().any(|replica| replica.source == source);
-        self.replicas.len() > 1
-            && self.has_elr
-            && has_source(LogAccess::Read)
-            && !has_source(LogAccess::Unknown)
-    }
-
-    /// Whether the last leader can lead, with a complete log as far as the controller can tell.
-    pub(crate) fn is_last_leader_intact(&self) -> bool {
-        self.last_leader().is_some_and(ReplicaEvidence::is_available)
-            && self.is_leaders_log_intact()
-    }
-
-    /// Whether the last leader has reported a durable log, and nothing suggests a loss of entries.
-    pub(crate) fn is_leaders_log_intact(&self) -> bool {
-        let leader = self.last_leader().filter(|leader| leader.is_durable());
-        let Some((leader, log)) = leader.and_then(|leader| Some((leader, leader.log?))) else {
-            return false;
-        };
-
-        // A follower with more entries shows that the leader has lost some, but not how many. A
-        // replica that is down may have the rest. The report of an earlier process proves that too.
-        // Only a leader that sends before its own sync can lose an uncommitted tail.
-        let sent_end = log.epochs.end().0.saturating_add(log.max_unsynced_entries.max(0).into());
-        let mut reported = self.reported_logs.iter();
-        if reported.any(|other| other.extends(log.epochs) && other.end().0 > sent_end) {
-            return false;
-        }
-
-        // A second empty log suggests that the partition is empty, unless that log is new.
-        let is_empty_and_alone = self.candidates().all(|(replica, _)| {
-            let is_new = replica.is_presumed_empty || replica.is_being_added;
-            !replica.has_entries() && (replica.id == leader.id || is_new)
-        });
-        !is_empty_and_alone
+    /// Whether the broker is a stock broker whose log could lead to an automatic election.
+    pub(crate) fn needs_read(&self, id: NodeId) -> bool {
+        let is_unread =
+            |replica: &ReplicaEvidence| replica.source == LogAccess::Read && replica.log.is_none();
+        self.available(id).is_some_and(is_unread)
+            && !self
+                .has(|other| other.is_complete() || (other.is_last_leader && other.has_new_disk))
     }
 }
