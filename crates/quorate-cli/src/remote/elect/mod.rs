@@ -13,6 +13,8 @@
 mod empty_partition;
 mod proposal;
 mod report;
+#[cfg(test)]
+mod search;
 mod stock_logs;
 
 use std::collections::BTreeMap;
