@@ -26,7 +26,9 @@ pub const MAX_ENTRY_BYTES: usize = 4 << 20;
 const CLEANUP_POLICY: &str = "cleanup.policy";
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 const RETENTION_BYTES: &str = "retention.bytes";
-const RETENTION_MS: &str = "retention.ms";
+
+/// The key of a topic's retention by time.
+pub const RETENTION_MS: &str = "retention.ms";
 
 /// The keys that hold wherever they are set. A store syncs each entry, which meets any `flush.*`.
 const OBEYED_EVERYWHERE: [&str; 3] = [MIN_INSYNC_REPLICAS, "flush.messages", "flush.ms"];
@@ -38,6 +40,9 @@ pub struct StoreSettings {
     pub retention_bytes: Option<u64>,
     /// The age at which an entry expires. `None` keeps everything.
     pub retention_time: Option<Duration>,
+    /// Whether the topic asks in Kafka's words that no entry expires by its age. A state then keeps
+    /// the commands before its checkpoint too.
+    pub keeps_old_entries: bool,
     /// The size of the largest write.
     pub max_entry_bytes: usize,
 }
@@ -56,6 +61,8 @@ impl StoreSettings {
         StoreSettings {
             retention_bytes: number(RETENTION_BYTES).filter(|_| deletes),
             retention_time: number(RETENTION_MS).filter(|_| deletes).map(Duration::from_millis),
+            keeps_old_entries: !deletes
+                || configs.get(RETENTION_MS).and_then(java::parse_long).is_some_and(|ms| ms < 0),
             max_entry_bytes: max_entry_bytes.min(MAX_ENTRY_BYTES as u64) as usize,
         }
     }
@@ -93,9 +100,11 @@ pub fn is_obeyed(resource: &ConfigResource, name: &str, value: &str) -> bool {
     match key.name {
         // The controller elects, and does not read the value of a node.
         UNCLEAN_LEADER_ELECTION => kind == ConfigKind::TOPIC || resource.name.is_empty(),
+        // Without a topic's own value, a state keeps fewer commands than any default promises.
+        RETENTION_MS => kind == ConfigKind::TOPIC,
         name if is_default || OBEYED_EVERYWHERE.contains(&name) => true,
         _ if kind != ConfigKind::TOPIC => false,
-        RETENTION_BYTES | RETENTION_MS => true,
+        RETENTION_BYTES => true,
         CLEANUP_POLICY => !java::split_list(value).contains(&"compact"),
         MAX_MESSAGE_BYTES => java::parse_long(value) <= Some(MAX_ENTRY_BYTES as i64),
         name => name.ends_with(".throttled.replicas"),
@@ -114,7 +123,7 @@ pub fn describe_refusal(name: &str) -> String {
 /// The value for a store's topic that does not set the key, unless that value is inherited.
 pub fn own_default(key: &str) -> Option<&'static str> {
     match key {
-        RETENTION_BYTES | RETENTION_MS => Some("-1"),
+        RETENTION_BYTES => Some("-1"),
         MAX_MESSAGE_BYTES => Some("4194304"),
         CLEANUP_POLICY => Some("delete"),
         _ => None,

@@ -120,7 +120,9 @@ impl Retention {
     /// Trims the log up to `limit` at most, or asks for the job or the timer that it needs.
     pub(crate) fn apply(&mut self, replica: &mut Replica, limit: Offset, round: &mut Round) {
         let (log, limit) = (replica.log(), limit.min(replica.high_watermark()));
-        let keeps_nothing = self.has_state && self.settings.retention_time.is_none();
+        let keeps_nothing = self.has_state
+            && self.settings.retention_time.is_none()
+            && !self.settings.keeps_old_entries;
         let kept_bytes = self.settings.retention_bytes.or(keeps_nothing.then_some(0));
         let by_size = kept_bytes.and_then(|bytes| log.start_for_size(bytes, limit));
         let has_entries = log.start().offset < log.end();

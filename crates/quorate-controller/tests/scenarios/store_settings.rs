@@ -39,6 +39,9 @@ fn a_setting_that_only_stores_would_ignore_is_refused_with_its_name() {
         |cluster: &mut TestController| ["", "1"].map(|node| cluster.alter_configs((4, node), &set));
     assert_eq!(alter(&mut cluster), [ErrorCode::InvalidConfig; 2]);
 
+    let for_ever = [(0, "log.retention.ms", Some("-1"))];
+    assert_eq!(cluster.alter_configs((4, ""), &for_ever), ErrorCode::InvalidConfig);
+
     let unclean = [(0, "unclean.leader.election.enable", Some("false"))];
     let errors = ["", "1"].map(|node| cluster.alter_configs((4, node), &unclean));
     assert_eq!(errors, [ErrorCode::None, ErrorCode::InvalidConfig]);
@@ -81,7 +84,6 @@ fn a_topic_is_described_with_the_defaults_that_a_store_uses() {
         ("max.message.bytes", "4194304"),
         ("min.insync.replicas", "2"),
         ("retention.bytes", "-1"),
-        ("retention.ms", "-1"),
         ("unclean.leader.election.enable", "false"),
     ];
     let expected = expected.map(|(name, value)| (name.to_owned(), value.to_owned()));

@@ -521,6 +521,22 @@ fn an_idle_partition_drops_its_commands_within_two_days() {
 }
 
 #[test]
+fn a_topic_that_keeps_its_entries_for_ever_keeps_its_commands() {
+    for (configs, is_kept) in [
+        (&[("retention.ms", "-1")][..], true),
+        (&[("cleanup.policy", "")], true),
+        (&[("retention.ms", "-1"), ("retention.bytes", "0")], false),
+        (&[], false),
+    ] {
+        let (mut cluster, _) = Cluster::with_states(&ALL, configs);
+        cluster.submit_many(A, 40);
+        cluster.skip(48 * HOUR_MS);
+        assert!(cluster.checkpoint_of(A).is_some());
+        assert_eq!(cluster.start_of(A) == 0, is_kept, "{configs:?}");
+    }
+}
+
+#[test]
 fn a_checkpoint_of_format_1_opens() {
     let (mut cluster, _) = Cluster::with_states(&[A], &[]);
     cluster.submit(A, id(1, 1), "a");

@@ -211,7 +211,8 @@ fn check_topic_defaults(defaults: &BTreeMap<String, String>) -> Result<(), Start
     let node = broker_resource(NodeId(0));
     let ignored = defaults.iter().filter(|(name, value)| {
         // A topic's own key has no effect here, whatever its value.
-        let is_topic_key = store_settings::own_default(name).is_some();
+        let is_topic_key =
+            store_settings::own_default(name).is_some() || *name == store_settings::RETENTION_MS;
         is_topic_key || !store_settings::is_obeyed(&node, name, value)
     });
     let names = Vec::from_iter(ignored.map(|(name, _)| name.as_str())).join(", ");
