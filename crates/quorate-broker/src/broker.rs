@@ -458,7 +458,8 @@ impl Broker {
                     shards.on_response(id, response);
                 }
                 if let Some(Response::BrokerHeartbeat(response)) = &response {
-                    self.replicas.correct_clock(now, id, response);
+                    let interval = self.lifecycle.heartbeat_interval();
+                    self.replicas.on_heartbeat_response(now, id, response, interval);
                     if self.replicas.log_reporter().on_response(id, response) {
                         self.lifecycle.schedule_request_immediately(now);
                     }

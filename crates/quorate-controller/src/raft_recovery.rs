@@ -173,6 +173,7 @@ fn recovered_snapshot(
     }
     if !is_complete {
         recovery.forget_isrs()?;
+        recovery.pause_trimming()?;
     }
 
     let state = &recovery.finish()?;

@@ -113,6 +113,7 @@ fn recover_image(
 
     if !plan.is_complete {
         recovery.forget_isrs()?;
+        recovery.pause_trimming()?;
     }
     recovery.finish()
 }

@@ -32,6 +32,8 @@ use quorate_types::{NodeId, Offset, RecoveryPoint};
 use crate::balancing::{DEAD_CONFIG, REPLACE_AFTER_CONFIG};
 use crate::shards::ShardPhase;
 use crate::shards::table_records::recovery_lease_wait_record;
+use crate::store_settings::TRIMMING_PAUSED_CONFIG;
+use crate::watermarks::has_watermarks;
 use crate::{
     ConfigKind, InvalidRecord, LeaderRecovery, MetadataImage, MetadataStateMachine, PartitionId,
     SnapshotRecords, UnwritableMetadataError,
@@ -125,6 +127,17 @@ impl ImageRecovery {
             }
         }
         Ok(())
+    }
+
+    /// Pauses the trimming of stores, if there are any. A lost record may have raised or removed a
+    /// retention, and the entries would be gone before an operator could repeat that change.
+    pub fn pause_trimming(&mut self) -> Result<(), ImageRecoveryError> {
+        if !self.image.brokers().any(|broker| has_watermarks(&self.image, broker.id)) {
+            return Ok(());
+        }
+        let (name, value) = (TRIMMING_PAUSED_CONFIG.to_owned(), Some("true".to_owned()));
+        let resource_type = ConfigKind::BROKER.0;
+        self.apply(ConfigRecord { resource_type, name, value, ..Default::default() })
     }
 
     /// Makes the next producer id exceed that of `other` by at least `margin`.

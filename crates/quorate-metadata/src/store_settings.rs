@@ -30,6 +30,9 @@ const RETENTION_BYTES: &str = "retention.bytes";
 /// The key of a topic's retention by time.
 pub const RETENTION_MS: &str = "retention.ms";
 
+/// While the cluster has this key with any value but `false`, no store trims its logs.
+pub const TRIMMING_PAUSED_CONFIG: &str = "quorate.store.trimming.paused";
+
 /// The keys that hold wherever they are set. A store syncs each entry, which meets any `flush.*`.
 const OBEYED_EVERYWHERE: [&str; 3] = [MIN_INSYNC_REPLICAS, "flush.messages", "flush.ms"];
 
@@ -66,6 +69,12 @@ impl StoreSettings {
             max_entry_bytes: max_entry_bytes.min(MAX_ENTRY_BYTES as u64) as usize,
         }
     }
+}
+
+/// Whether the stores must keep all entries, because a retention may be outdated.
+pub fn is_trimming_paused(image: &MetadataImage) -> bool {
+    let value = image.configs().cluster_config(TRIMMING_PAUSED_CONFIG);
+    value.is_some_and(|value| !java::trim(value).eq_ignore_ascii_case("false"))
 }
 
 /// The key of the confirmation, if `key` needs one.

@@ -13,11 +13,12 @@
 //! 5. **The bytes that a log has cut or quarantined expire too,** as if they were written then.
 //! 6. **A log with a state is trimmed as far as the state allows,** and a retention only keeps
 //!    more.
+//! 7. **Nothing leaves by settings that [may be outdated](StoreLink::may_trim).**
 
 use std::io;
 use std::time::Duration;
 
-use quorate_broker::__private::store::ReplicaAccess;
+use quorate_broker::__private::store::{ReplicaAccess, StoreLink};
 use quorate_broker::replicas::{LogPosition, PartitionReplica, ReplicaLog};
 use quorate_metadata::__private::store_settings::StoreSettings;
 use quorate_metadata::__private::watermarks::LogTrust;
@@ -140,6 +141,9 @@ impl Retention {
         let is_rewriting = self.may_need_rewrite && !lacks_clock && log.start().offset < limit;
 
         if by_size.is_some() || is_expiring || is_rewriting || self.backoff.is_some() {
+            if !may_trim(replica, round) {
+                return;
+            }
             if let Some(at) =
                 self.backoff.as_ref().map(Backoff::retry_at).filter(|at| round.now < *at)
             {
@@ -262,8 +266,9 @@ impl Retention {
         let have_expired = (self.settings.retention_bytes.is_some()
             && cut.before < log.start().offset)
             || log.kept_since().is_some_and(|since| Some(since) <= self.cutoff(round));
+        let have_expired = have_expired && may_trim(replica, round);
 
-        if !have_expired && !log.are_kept_files_needless(is_old) {
+        if !have_expired && !replica.log().are_kept_files_needless(is_old) {
             return;
         }
         if !round.is_in_job() {
@@ -271,4 +276,13 @@ impl Retention {
         }
         let _ = replica.call_log(|log| log.delete_kept_files(have_expired));
     }
+}
+
+/// Rule 7. A refusal sets the timer for the next attempt.
+fn may_trim(replica: &Replica, round: &mut Round) -> bool {
+    let may_trim = StoreLink(replica.directory()).may_trim(round.now);
+    if !may_trim {
+        round.wake_at(round.now + RETRY_DELAY);
+    }
+    may_trim
 }

@@ -1,4 +1,5 @@
-//! The evidence that a topic which the metadata lacks was deleted.
+//! The evidence that a topic which the metadata lacks was deleted. A move and a retention need the
+//! same evidence.
 //!
 //! After a recovery or a restore of the controllers, a replica of a missing topic may be the last
 //! copy of its records. So a topic counts as deleted in only two cases:
@@ -43,7 +44,7 @@ pub(crate) struct KnownTopics {
     /// The position of the latest image, if the driver knows it.
     position: Option<Position>,
     stored_epoch: Option<EpochStart>,
-    has_new_topics: bool,
+    is_outdated: bool,
     next_write: MonoTime,
 }
 
@@ -72,14 +73,22 @@ impl KnownTopics {
     }
 
     /// Judges the file of the previous process, once the image has this process's registration.
-    pub(super) fn on_recovered(&mut self) {
-        if let Some((_, topics, true)) = self.restored.take() {
-            self.topics.extend(topics);
-        }
+    /// Returns whether the log continues that file.
+    pub(super) fn on_recovered(&mut self) -> bool {
+        let Some((_, topics, true)) = self.restored.take() else { return false };
+        self.topics.extend(topics);
+        true
     }
 
     pub(crate) fn insert(&mut self, topic: TopicId) {
-        self.has_new_topics |= self.topics.insert(topic);
+        self.is_outdated |= self.topics.insert(topic);
+    }
+
+    /// The file's position must follow each new replica and each change of its topic's settings. A
+    /// log that has lost a move or a retention would otherwise still continue that file.
+    pub(super) fn on_replica_changed(&mut self, topic: TopicId) {
+        self.topics.insert(topic);
+        self.is_outdated = true;
     }
 
     pub(super) fn contains(&self, topic: TopicId) -> bool {
@@ -94,12 +103,12 @@ impl KnownTopics {
     /// its old epochs, so that write delays no job that `is_urgent`.
     pub(super) fn take_file(&mut self, now: MonoTime, is_urgent: bool) -> Option<Vec<u8>> {
         let Position { epoch, end } = self.position?;
-        let is_outdated = self.has_new_topics || (self.stored_epoch != Some(epoch) && !is_urgent);
-        if !is_outdated || now < self.next_write {
+        let is_due = self.is_outdated || (self.stored_epoch != Some(epoch) && !is_urgent);
+        if !is_due || now < self.next_write {
             return None;
         }
 
-        self.has_new_topics = false;
+        self.is_outdated = false;
         self.stored_epoch = Some(epoch);
         self.next_write = now + PAUSE_PER_TOPIC * self.topics.len() as u32;
         let topics = self.topics.iter().map(ToString::to_string).collect();

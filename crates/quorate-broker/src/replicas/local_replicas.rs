@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::task::Waker;
 use std::time::Duration;
 
+use quorate_metadata::__private::store_settings::is_trimming_paused;
 use quorate_metadata::{Delta, PartitionId};
 use quorate_protocol::extensions::{ClockError, Extension};
 use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
@@ -31,8 +32,9 @@ use super::log_reporter::LogReporter;
 use super::notifications::Notification;
 use super::replica_table::ReplicaTable;
 use super::storage_jobs::{CountedJob, Job};
-use super::store_link::store_report;
+use super::store_link::{StoreLink, store_report};
 use super::store_monitor::StoreMonitor;
+use super::trim_lease::TrimLease;
 use super::{PartitionIsr, ReplicaDirectory, ReplicaStorageConfig, StorageJob, StorageJobResult};
 use crate::RequestNumber;
 use crate::clean_shutdown::ClosedReplicas;
@@ -117,6 +119,7 @@ pub struct LocalReplicas {
     isr_shrinks: IsrShrinkLog,
     store_monitor: StoreMonitor,
     store_clock: AgreedClock,
+    trim_lease: TrimLease,
     /// The time of the last tick.
     now: MonoTime,
     /// When a measurement is to list the quarantined records again.
@@ -141,6 +144,7 @@ impl LocalReplicas {
             isr_shrinks: IsrShrinkLog::default(),
             store_monitor: StoreMonitor::default(),
             store_clock: AgreedClock::default(),
+            trim_lease: TrimLease::default(),
             now: MonoTime::ZERO,
             next_quarantine_list: Some(MonoTime::ZERO),
         }
@@ -200,6 +204,8 @@ impl LocalReplicas {
         if self.table.metadata().config.hosts_store && self.phase == Phase::Running {
             let mut report = store_report(self.directories());
             report.clock_ms = self.store_clock.report(now, id).unwrap_or(0);
+            self.trim_lease.on_heartbeat(now, id);
+            report.doubts_metadata = self.trim_lease.has_doubts();
             self.store_monitor.add_to_report(now, &mut report);
             report.add_to(&mut heartbeat.unknown_tags);
         }
@@ -209,14 +215,33 @@ impl LocalReplicas {
         self.store_clock.correct(now, wall);
     }
 
-    pub(crate) fn correct_clock(
-        &self,
+    /// Corrects the clock of a store, and renews its lease for trimming.
+    pub(crate) fn on_heartbeat_response(
+        &mut self,
         now: MonoTime,
         id: RequestNumber,
         response: &BrokerHeartbeatResponse,
+        interval: Duration,
     ) {
-        if let Some(error) = ClockError::find_in(&response.unknown_tags) {
-            self.store_clock.on_response(now, id, &error);
+        let error = ClockError::find_in(&response.unknown_tags);
+        if let Some(error) = &error {
+            self.store_clock.on_response(now, id, error);
+        }
+
+        // Kafka's controllers and those of 0.3 name no end, so only the contact counts with them.
+        if response.error_code.is_none() && self.phase == Phase::Running {
+            let metadata_end = Offset(error.map_or(0, |error| error.metadata_end));
+            self.trim_lease.on_response(id, metadata_end, interval);
+            self.share_trim_lease();
+        }
+    }
+
+    fn share_trim_lease(&mut self) {
+        if self.table.metadata().config.hosts_store {
+            let is_paused = is_trimming_paused(&self.table.metadata().image);
+            self.trim_lease.update(self.applied_end, is_paused);
+            let end = self.trim_lease.end();
+            self.directories().for_each(|directory| StoreLink(directory).allow_trims_until(end));
         }
     }
 
@@ -258,6 +283,7 @@ impl LocalReplicas {
     pub(crate) fn apply_delta(&mut self, delta: &Delta, end: Offset) {
         let was_registered = self.table.metadata().is_registered();
         self.table.set_image(delta, end);
+        self.share_trim_lease();
 
         if was_registered != self.table.metadata().is_registered() {
             self.on_registration_changed();
@@ -418,9 +444,10 @@ impl LocalReplicas {
         let lists_quarantine = matches!(job, Job::Measure { .. })
             && self.next_quarantine_list.is_some_and(|at| at <= now);
 
-        // The file of the previous process counts until the replicas are recovered.
+        // The file of the previous process counts until the replicas are recovered. A new file
+        // must not hide a doubt from the next process.
         let is_urgent = matches!(job, Job::Assign { .. });
-        let may_write = self.phase == Phase::Running;
+        let may_write = self.phase == Phase::Running && !self.trim_lease.has_doubts();
         let known_topics =
             may_write.then(|| self.known_topics().take_file(now, is_urgent)).flatten();
 
@@ -440,7 +467,11 @@ impl LocalReplicas {
         match self.running_job.take() {
             Some(RunningJob::Recover) if self.phase == Phase::Recovering => {
                 self.phase = Phase::Running;
-                self.table.on_recovered(result.found);
+                if !self.table.on_recovered(result.found)
+                    && self.table.metadata().config.hosts_store
+                {
+                    self.trim_lease.doubt_metadata();
+                }
                 self.is_repaired |= self.table.pending().is_empty();
             }
             Some(RunningJob::Assign(Some(mut applied))) => {

@@ -135,6 +135,7 @@ mod store_link;
 mod store_monitor;
 #[cfg(test)]
 mod tests;
+mod trim_lease;
 mod write_budget;
 
 pub use config::ReplicaStorageConfig;

@@ -3,11 +3,11 @@
 //! | The partition | Running broker | At the start |
 //! |---|---|---|
 //! | is not in the metadata | deleted | deleted with [evidence](super::known_topics), or else unknown |
-//! | has other replicas | moved | moved |
+//! | has other replicas | moved | moved with the same evidence, or else unknown |
 //! | either, and a disaster recovery may be the cause | unknown | unknown |
 //!
-//! A disaster recovery can undo the creation of a topic and a reassignment. The replica may then be
-//! the only copy of the records.
+//! A disaster recovery or a restore of the controllers can undo the creation of a topic and a
+//! reassignment. The replica may then be the only copy of the records.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -61,7 +61,9 @@ impl RemovalContext {
     pub(super) fn reason_at_start(&self, image: &MetadataImage, id: PartitionId) -> RemovalReason {
         // Nothing shows whether the replica is older than a recovery.
         match image.topics().partition(id) {
-            Some(_) if self.last_recovery.is_none() => RemovalReason::Moved,
+            Some(_) if self.last_recovery.is_none() && self.known.contains(id.topic) => {
+                RemovalReason::Moved
+            }
             _ if self.is_deleted(image, id) => RemovalReason::Deleted,
             _ => RemovalReason::Unknown,
         }

@@ -204,8 +204,9 @@ impl ReplicaTable {
         self.isrs().for_each(|isr| isr.update(PartitionIsr::resign));
     }
 
-    pub(super) fn on_recovered(&mut self, found: Vec<(PartitionId, DirectoryId)>) {
-        self.removals.known.on_recovered();
+    /// Returns whether the metadata log continues the one in which the node has had these replicas.
+    pub(super) fn on_recovered(&mut self, found: Vec<(PartitionId, DirectoryId)>) -> bool {
+        let is_continued = self.removals.known.on_recovered() || found.is_empty();
         let found = BTreeSet::from_iter(self.remove_unassigned(found));
         let chosen = choose_directories(
             self.metadata.broker,
@@ -256,6 +257,7 @@ impl ReplicaTable {
 
         self.is_running = true;
         self.update_all_replicas();
+        is_continued
     }
 
     pub(super) fn update_changed_replicas(&mut self, delta: &Delta, shrinks: &mut IsrShrinkLog) {
@@ -311,6 +313,7 @@ impl ReplicaTable {
                     PartitionId::new(topic.id(), 0)..=PartitionId::new(topic.id(), i32::MAX);
                 for (id, replica) in self.replicas.range(of_topic) {
                     changed.insert(*id);
+                    self.removals.known.on_replica_changed(id.topic);
                     if self.directories.is_replica_online(*id, replica.directory) {
                         self.pending.assign(*id, replica.is_open);
                     }
@@ -683,7 +686,7 @@ impl ReplicaTable {
 
     fn add_replica(&mut self, id: PartitionId, directory: DirectoryId, is_in_storage: bool) {
         self.directories.on_replica_added(directory);
-        self.removals.known.insert(id.topic);
+        self.removals.known.on_replica_changed(id.topic);
         let replica = Replica {
             directory,
             directory_in_metadata: None,

@@ -10,7 +10,7 @@ use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_protocol::extensions::{
     DamagedEntry, DirectoryGeneration, StateProblem, StateReport, StoreReport,
 };
-use quorate_types::{DirectoryId, LeaderEpoch, NodeId, Offset};
+use quorate_types::{DirectoryId, LeaderEpoch, MonoTime, NodeId, Offset};
 
 use super::agreed_clock::AgreedClock;
 use super::hang_detector::StoreWork;
@@ -28,6 +28,7 @@ pub(super) struct SharedWithStore {
     damaged: BTreeMap<PartitionId, Offset>,
     states: BTreeMap<PartitionId, StateProblem>,
     crashed: BTreeSet<PartitionId>,
+    trims_until: MonoTime,
     /// All directories have the same two.
     pub work: StoreWork,
     pub clock: AgreedClock,
@@ -82,6 +83,16 @@ impl StoreLink<'_> {
             was_elsewhere: partition.directory(broker).is_some_and(|named| !here.contains(&named)),
             has_min_isr: partition.leader.is_some() && partition.isr.len() >= min_isr,
         }
+    }
+
+    /// Takes the end of the node's lease for trimming.
+    pub fn allow_trims_until(self, end: MonoTime) {
+        self.0.shared_with_store().trims_until = end;
+    }
+
+    /// Whether the settings of the topics are known to be current.
+    pub fn may_trim(self, now: MonoTime) -> bool {
+        now < self.0.shared_with_store().trims_until
     }
 
     /// Where a log has ended at the last clean stop. Only the first call tells.

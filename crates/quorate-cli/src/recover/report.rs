@@ -22,6 +22,10 @@ const PAUSE_WARNING: &str = "\
     replicas. If it cannot read stock brokers, for example with SASL, run `quorate topics elect --execute` with their\n\
     login in --broker-config. That command also settles diverged logs, and with --give-up ID a broker that is gone.";
 
+const RETENTION_WARNING: &str = "\
+    A retention may be outdated too. A store trims nothing until you run the command that `quorate health` prints.\n\
+    Stock brokers and nodes of 0.3 ignore that pause, and DELETE by the recovered retention as soon as they see it.";
+
 const BACKUP_WARNING: &str = "\
 WARNING: the cluster goes back to the time of the backup.
 - Stop ALL brokers before the controller starts. A running broker deletes the topics that vanish from the
@@ -298,6 +302,7 @@ fn missing_text(plan: &RecoveryPlan) -> String {
             lines.push(format!("These brokers are no sources, and may have a newer log: {ids}."));
         }
         lines.push(PAUSE_WARNING.to_owned());
+        lines.push(RETENTION_WARNING.to_owned());
     }
 
     if let Some(replaced) = plan.replaced() {

@@ -19,7 +19,7 @@ use quorate_metadata::MetadataImage;
 use quorate_metadata::balancing::DEAD_CONFIG;
 use quorate_protocol::codec::UnknownTags;
 use quorate_protocol::extensions::{
-    BrokerSession, Extension, LogReports, LogReportsResponse, ShardReports,
+    BrokerSession, ClockError, Extension, LogReports, LogReportsResponse, ShardReports,
 };
 use quorate_protocol::messages::{ApiKey, BrokerHeartbeatRequest, BrokerHeartbeatResponse};
 use quorate_types::{BrokerEpoch, ErrorCode, MonoTime, NodeId, Offset};
@@ -171,7 +171,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             response(next_state.is_fenced(), next_state == BrokerControlState::ShutdownNow);
         let store = proposal.managers().disks.stores.get(id);
         if let Some((error, _)) = store.and_then(|store| store.clock_error.as_ref()) {
-            error.add_to(&mut response.unknown_tags);
+            let metadata_end = proposal.next_offset().0;
+            ClockError { metadata_end, ..error.clone() }.add_to(&mut response.unknown_tags);
         }
         Ok(response)
     }

@@ -20,7 +20,9 @@
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::__private::store_settings::{TRIMMING_PAUSED_CONFIG, is_trimming_paused};
 use quorate_metadata::__private::watermarks;
+use quorate_metadata::ConfigResource;
 use quorate_metadata::balancing::OUT_OF_SPACE_CONFIG;
 use quorate_protocol::extensions::{DiskReport, Extension, StoreReport};
 use quorate_protocol::messages::BrokerHeartbeatRequest;
@@ -28,6 +30,7 @@ use quorate_types::{DirectoryId, MonoTime, NodeId};
 
 use super::broker_settings::push_config;
 use crate::context::{ControllerContext, ManagerProposal};
+use crate::records::config_record;
 use crate::replication::hand_over;
 
 /// Rule 2.
@@ -65,6 +68,12 @@ pub(super) fn handle_store_report<C: ControllerContext>(
 
     for request in report.hand_overs.iter().take(StoreReport::MAX_HAND_OVERS) {
         hand_over(proposal, id, request)?;
+    }
+
+    if report.doubts_metadata && !is_trimming_paused(proposal.image()) {
+        let record =
+            config_record(&ConfigResource::cluster(), TRIMMING_PAUSED_CONFIG, Some("true"));
+        proposal.push_metadata(record)?;
     }
 
     // A late heartbeat must not lower a generation. An absent directory may return.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_controller::heartbeat::Sickness;
 use quorate_controller::{BalancerStatus, DiskStatus, RepairStatus, WaitReason};
+use quorate_metadata::__private::store_settings::{TRIMMING_PAUSED_CONFIG, is_trimming_paused};
 use quorate_metadata::MetadataImage;
 use quorate_metadata::PartitionId;
 use quorate_metadata::balancing::{
@@ -51,6 +52,14 @@ pub fn balancer_problems(
         problems.extend(no_receiver_problem(image, status));
     }
 
+    if is_trimming_paused(image) {
+        let summary = format!(
+            "The stores trim nothing, and their disks fill up, because the metadata may have lost a \
+             change of a retention; check the retention of each topic, and then run `quorate configs \
+             --cluster --delete {TRIMMING_PAUSED_CONFIG}`"
+        );
+        problems.push(Problem::new(ProblemKind::PausedTrimming, None, summary));
+    }
     for &id in status.hung_brokers.iter().take(MAX_EXAMPLES) {
         let summary = format!(
             "The storage of broker {id} hangs, so it takes no new roles; check its disks, or restart it"

@@ -124,6 +124,8 @@ problem_kinds! {
     FailedState = "failedState",
     /// The state of a replica is being restored, lags, or writes no checkpoint.
     SlowState = "slowState",
+    /// The stores trim nothing, because a retention may be outdated.
+    PausedTrimming = "pausedTrimming",
 }
 
 impl ProblemKind {

@@ -37,6 +37,10 @@ pub struct StoreReport {
     /// Whether this node has lately led a partition whose state has failed only here.
     #[field(tag = 7)]
     pub has_failed_state: bool,
+    /// Whether nothing shows that the metadata log continues the one in which this node has known
+    /// its replicas. The controller then pauses the trimming.
+    #[field(tag = 8)]
+    pub doubts_metadata: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }
@@ -65,6 +69,9 @@ pub struct ClockError {
     pub uncertainty_ms: i64,
     /// Whether a running node has not reported its clock yet.
     pub is_preliminary: bool,
+    /// The end of the controller's log. A node trims only with the settings up to there.
+    #[field(tag = 0)]
+    pub metadata_end: i64,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

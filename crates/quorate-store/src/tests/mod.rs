@@ -137,6 +137,7 @@ impl TestNode {
             })
         }));
         StoreLink(&directory).set_image(NodeId(id), &image_of(records));
+        StoreLink(&directory).allow_trims_until(MonoTime(u64::MAX));
 
         storage.recover(&directory, &[partition()].into()).unwrap();
         storage.measure(&directory, &[]).unwrap();

@@ -289,3 +289,18 @@ fn a_quarantine_is_listed_also_after_a_restart_until_its_topic_is_deleted() {
     assert_eq!(storage.quarantined(directory).unwrap(), []);
     assert_eq!(cluster.disks_with("last copy"), [A, C]);
 }
+
+#[test]
+fn nothing_is_trimmed_by_settings_that_may_be_outdated() {
+    for configs in [&retention_ms("3600000")[..], &[("retention.bytes", "0")]] {
+        let mut cluster = Cluster::with_configs(&ALL, configs);
+        StoreLink(&cluster.node(C).directory).allow_trims_until(MonoTime::ZERO);
+        cluster.commit(A, id(1, 1), "entry");
+        cluster.skip(2 * HOUR_MS);
+        assert_eq!(cluster.disks_with("entry"), [C], "{configs:?}");
+
+        StoreLink(&cluster.node(C).directory).allow_trims_until(MonoTime(u64::MAX));
+        cluster.advance(2000);
+        assert_eq!(cluster.disks_with("entry"), [0; 0], "{configs:?}");
+    }
+}

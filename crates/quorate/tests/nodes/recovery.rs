@@ -263,3 +263,14 @@ async fn a_partition_waits_for_all_its_nodes_even_if_they_were_sources() {
     site.start_node(11).await;
     assert_eq!(site.count_entries(3).await, 50);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_pauses_the_trimming() {
+    let mut site = Site::with_outdated_node(11).await;
+    site.stop_controller().await;
+    site.recover(&["backup", "11", "12", "13"]).await;
+
+    let problems = site.controller().health_check().cluster().await.problems;
+    let advice = "--delete quorate.store.trimming.paused";
+    assert!(format!("{problems:?}").contains(advice), "{problems:?}");
+}

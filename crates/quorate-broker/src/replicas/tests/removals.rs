@@ -57,9 +57,14 @@ fn an_image_between_two_recoveries_deletes_nothing() {
 }
 
 #[test]
-fn at_the_start_a_missing_topic_is_unknown_and_so_is_a_move_in_a_recovered_log() {
-    for (is_recovered, expected) in [(false, [Unknown, Moved]), (true, [Unknown; 2])] {
+fn at_the_start_a_move_counts_only_with_evidence_and_without_a_recovery() {
+    for (is_known, is_recovered, expected) in
+        [(true, false, [Unknown, Moved]), (true, true, [Unknown; 2]), (false, false, [Unknown; 2])]
+    {
         let mut test = TestReplicas::with_directories(&[1]);
+        if is_known {
+            test.replicas.known_topics().insert(partition_id(2, 0).topic);
+        }
         test.storage.on_disk =
             [1, 2].map(|topic| (partition_id(topic, 0), broker_directory(1))).into();
         add_both_replicas(&mut test);
