@@ -27,6 +27,7 @@
 //! | `messages` | the protocol between the nodes |
 //! | `log` | stores the entries and the checkpoint, and knows their epochs and writers |
 //! | `watermarks` | stores how far each log is committed, so that a log notices a loss |
+//! | `unreadable` | tells a lost block from a disk that cannot read for a while |
 //!
 //! [`PartitionReplica`](quorate_broker::replicas::PartitionReplica) makes all decisions about
 //! truncations, the ISR and commits. The store adds these rules:
@@ -113,6 +114,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 mod turns;
+mod unreadable;
 mod user_state;
 mod watermarks;
 mod writers;

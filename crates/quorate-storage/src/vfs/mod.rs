@@ -187,6 +187,9 @@ pub trait VfsFile: fmt::Debug + Send + Sync {
     /// Makes the content and the length durable.
     fn sync(&self) -> io::Result<()>;
 
+    /// Lets the next reads of synced bytes go to the device, if the system can be asked for that.
+    fn drop_cache(&self) {}
+
     /// A number that is equal for two open handles only if they belong to one file, such as its
     /// device and inode. Without this number, a node does not notice that a file was replaced by
     /// another file of the same length.

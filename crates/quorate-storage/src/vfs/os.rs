@@ -222,6 +222,12 @@ impl VfsFile for OsFile {
         self.0.sync_data()
     }
 
+    #[cfg(all(target_os = "linux", feature = "write"))]
+    fn drop_cache(&self) {
+        let advice = nix::fcntl::PosixFadviseAdvice::POSIX_FADV_DONTNEED;
+        let _ = nix::fcntl::posix_fadvise(&self.0, 0, 0, advice);
+    }
+
     fn identity(&self) -> io::Result<Option<u128>> {
         platform::file_identity(&self.0)
     }

@@ -23,19 +23,14 @@ use std::sync::Arc;
 
 use bytes::BufMut;
 use quorate_metadata::PartitionId;
-use quorate_storage::vfs::{OpenMode, Vfs, VfsFile, read_full, replace_file};
-use quorate_types::TopicId;
+use quorate_storage::vfs::{OpenMode, Vfs, VfsFile, read_full};
+use quorate_types::{TopicId, Uuid};
 
 use super::records::RecordReader;
 use crate::codec::PutField;
 use crate::io_errors::{catch_damage, classify, lacks_descriptor};
+use crate::unreadable::{MAX_BYTES, Readable, check_disk_reads, quarantine, read_readable};
 use crate::watermarks;
-
-/// A copy skips unreadable bytes in blocks of this size.
-const BLOCK_BYTES: u64 = 4096;
-
-/// A longer rest of a file is not copied whole, so that the copy needs bounded memory.
-const MAX_COPY_BYTES: u64 = 160 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LogFile {
@@ -95,10 +90,13 @@ impl LogFile {
     }
 }
 
-/// The partition of a quarantined file.
+/// The partition of a quarantined file. A journal and the watermarks count for the zero topic,
+/// which nothing deletes.
 pub(crate) fn parse_stray(name: &str) -> Option<PartitionId> {
     let (original, number) = name.strip_suffix(".stray")?.rsplit_once('.')?;
-    number.parse::<u64>().ok().and(LogFile::parse(original)).map(|(partition, _)| partition)
+    number.parse::<u64>().ok()?;
+    let of_log = LogFile::parse(original).map(|(partition, _)| partition);
+    of_log.or(is_log_file(original).then(|| PartitionId::new(TopicId(Uuid::ZERO), 0)))
 }
 
 /// Whether a store writes files with this name.
@@ -268,25 +266,48 @@ impl LogFiles {
 
         let has_bytes = |file: &dyn VfsFile| {
             let mut stored = vec![0; bytes.len()];
+            file.drop_cache();
             read_full(file, position, &mut stored).is_ok() && stored == bytes
         };
-        if file.write_at(position, bytes).is_ok() && has_bytes(&*file) {
+        if file.write_at(position, bytes).is_ok() {
             file.sync().map_err(|error| self.failure(name, error))?;
-            return self.sync_directory();
+            if has_bytes(&*file) {
+                return self.sync_directory();
+            }
         }
 
-        // The disk has not remapped its bad sector, so the segment moves to other blocks.
-        let copy = || {
-            let mut copy = read_readable(&*file, 0, position)?;
-            copy.extend(bytes);
-            copy.extend(read_readable(&*file, copy.len() as u64, file.len()?)?);
-            replace_file(&*self.vfs, &self.path(name), &copy)
-        };
-        copy().map_err(|error| self.error(name, error))?;
+        // The disk has not remapped its bad sector.
+        check_disk_reads(&*self.vfs, &self.path(name))?;
+        self.move_to_new_blocks(name, position, bytes)?;
         if !has_bytes(&*self.open(name, OpenMode::Read)?) {
+            check_disk_reads(&*self.vfs, &self.path(name))?;
             return Err(self.damage(name, "its mended bytes cannot be read, even in a new file"));
         }
         Ok(())
+    }
+
+    /// Durably replaces a file by a copy that has `bytes` at `position`.
+    fn move_to_new_blocks(&mut self, name: LogFile, position: u64, bytes: &[u8]) -> io::Result<()> {
+        let (vfs, path) = (self.vfs.clone(), self.path(name));
+        let mut before = read_readable(&*vfs, &path, 0..position)?;
+        let after = read_readable(&*vfs, &path, position + bytes.len() as u64..u64::MAX)?;
+        before.bytes.resize(position as usize, 0);
+
+        let copy = path.with_added_extension("tmp");
+        let file = vfs.open(&copy, OpenMode::Truncate).map_err(|error| classify(&copy, error))?;
+        let written = file.write_at(0, &[&before.bytes, bytes, &after.bytes].concat());
+        if let Err(error) = written.and_then(|()| file.sync()) {
+            let _ = vfs.remove(&copy);
+            return Err(classify(&copy, error));
+        }
+
+        if before.has_lost_blocks || after.has_lost_blocks {
+            let stray = quarantine(&*vfs, &path)?;
+            tracing::warn!("{} has unreadable blocks, and is kept as {stray}", path.display());
+            self.strays.insert(stray);
+        }
+        vfs.rename(&copy, &path).map_err(|error| self.failure(name, error))?;
+        self.sync_directory()
     }
 
     /// Restores the header of the first segment from its copy, or else that copy from the header.
@@ -329,13 +350,16 @@ impl LogFiles {
     }
 
     /// Durably copies the bytes of a segment from a position on, if the disk has room for them.
-    pub(super) fn keep_bytes(&mut self, number: u64, position: u64) {
-        let name = LogFile::Segment(number);
-        let kept = self.unused_kept_file(number);
-        let mut keep = || -> io::Result<()> {
-            let file = self.open(name, OpenMode::Read)?;
-            let bytes =
-                read_readable(&*file, position, file.len()?.min(position + MAX_COPY_BYTES))?;
+    /// Fails if it cannot tell what they are.
+    pub(super) fn keep_bytes(&mut self, number: u64, position: u64) -> io::Result<()> {
+        let (name, kept) = (LogFile::Segment(number), self.unused_kept_file(number));
+        let path = self.path(name);
+        let read = catch_damage(read_readable(&*self.vfs, &path, position..position + MAX_BYTES))?;
+
+        let result = read.and_then(|Readable { bytes, has_lost_blocks }| {
+            if has_lost_blocks {
+                return self.move_to_new_blocks(name, position, &[]);
+            }
             if bytes.iter().all(|byte| *byte == 0) {
                 return Ok(());
             }
@@ -351,27 +375,25 @@ impl LogFiles {
                 self.path(kept).display()
             );
             self.sync_directory()
-        };
-        if let Err(error) = keep() {
-            let path = self.path(name);
+        });
+        if let Err(error) = result {
             tracing::warn!("the bytes that are cut from {} are not kept: {error}", path.display());
         }
+        Ok(())
     }
 
-    /// Renames a file so that it belongs to no log any more.
+    /// Fails for now if a segment is unreadable because the whole disk is.
+    pub(super) fn check_reads(&self, number: u64) -> io::Result<()> {
+        let path = self.path(LogFile::Segment(number));
+        catch_damage(read_readable(&*self.vfs, &path, 0..u64::MAX)).map(drop)
+    }
+
     fn quarantine(&mut self, file: LogFile) -> io::Result<()> {
-        let name = file.name(self.partition);
-        let mut names = (1..).map(|number| format!("{name}.{number}.stray"));
-        let unused =
-            names.find(|name| !self.vfs.exists(&self.directory.join(name))).unwrap_or_default();
-        match self.vfs.rename(&self.path(file), &self.directory.join(&unused)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.error(file, error)),
-            _ => {
-                self.existing.remove(&file);
-                self.strays.insert(unused);
-                Ok(())
-            }
+        if self.vfs.exists(&self.path(file)) {
+            self.strays.insert(quarantine(&*self.vfs, &self.path(file))?);
         }
+        self.existing.remove(&file);
+        Ok(())
     }
 
     /// The size of the quarantined files. An operator may have deleted some.
@@ -442,29 +464,4 @@ pub(super) fn sync_directory(vfs: &dyn Vfs, directory: &Path) -> io::Result<()> 
         true => classify(directory, error),
         false => io::Error::other(format!("cannot sync {}: {error}", directory.display())),
     })
-}
-
-/// The bytes between two positions, with zeros for the blocks that cannot be read.
-pub(super) fn read_readable(
-    file: &dyn VfsFile,
-    mut position: u64,
-    end: u64,
-) -> io::Result<Vec<u8>> {
-    if end.saturating_sub(position) > MAX_COPY_BYTES {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "it is longer than any segment"));
-    }
-
-    let mut bytes = vec![0; end.saturating_sub(position) as usize];
-    if read_full(file, position, &mut bytes).is_err() {
-        let mut rest = &mut bytes[..];
-        while !rest.is_empty() {
-            let length = (BLOCK_BYTES - position % BLOCK_BYTES).min(rest.len() as u64);
-            let block = rest.split_off_mut(..length as usize).unwrap_or_default();
-            if read_full(file, position, block).is_err() {
-                block.fill(0);
-            }
-            position += length;
-        }
-    }
-    Ok(bytes)
 }

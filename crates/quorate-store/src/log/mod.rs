@@ -599,12 +599,12 @@ impl ReplicaLog for SegmentLog {
         // After a crash, the watermark may not show all that is committed.
         let cuts_commits = end < self.watermark.get().committed.end().offset;
         let keeps_bytes = cuts_commits || self.trust() != LogTrust::Intact;
-        if cuts_commits {
-            self.lower_watermark(end)?;
-        }
         if keeps_bytes {
             self.note_kept_files(LogPosition::default());
-            self.files.keep_bytes(segment.number, tail.bytes);
+            self.files.keep_bytes(segment.number, tail.bytes)?;
+        }
+        if cuts_commits {
+            self.lower_watermark(end)?;
         }
 
         // Rule 5.

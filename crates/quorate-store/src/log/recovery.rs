@@ -221,6 +221,8 @@ impl SegmentLog {
         let Some(rest) = &self.rest else {
             return Ok(());
         };
+        self.files.check_reads(self.tail.number)?;
+        self.files.check_reads(rest.last)?;
         let committed = self.watermark.get().committed.end();
         tracing::warn!("{}; the log is cut at offset {}", rest.cause, self.end());
 
@@ -254,7 +256,7 @@ impl SegmentLog {
         let name = LogFile::Segment(self.tail.number);
         if self.files.existing.contains(&name) {
             self.note_kept_files(kept_until);
-            self.files.keep_bytes(self.tail.number, self.tail.bytes);
+            self.files.keep_bytes(self.tail.number, self.tail.bytes)?;
             self.files.truncate(name, self.tail.bytes)?;
         }
         Ok(())
@@ -271,6 +273,7 @@ impl SegmentLog {
         while let Some(&first) = numbers.first()
             && catch_damage(Scan::new(&self.files, first))?.is_err()
         {
+            self.files.check_reads(first)?;
             self.note_kept_files(LogPosition::default());
             self.files.keep(LogFile::Segment(numbers.remove(0)))?;
         }

@@ -417,3 +417,46 @@ fn a_replica_is_mended_once_the_metadata_of_its_peers_knows_it() {
     assert_eq!(restart_all(&[A, B, C]), LogTrust::Crashed);
     assert_eq!(cluster.read_all(B).len(), 40);
 }
+
+#[test]
+fn reads_that_fail_on_all_nodes_for_a_while_change_no_segment() {
+    for is_trimmed in [false, true] {
+        let mut cluster = written(2000);
+        for node in [A, B, C] {
+            let start = Offset(if is_trimmed { 20 } else { 0 });
+            let replicas = cluster.node(node).storage.replicas();
+            replicas.with_replica(partition(), |replica| replica.trim(start).unwrap());
+        }
+        let intact = cluster.files_named(A, ".segment");
+
+        for (part, millis) in [(Some(".segment"), 5000), (None, 5000)] {
+            cluster.nodes.values().for_each(|node| node.files.fail_reads_of(part));
+            cluster.advance(millis);
+        }
+        for node in [A, B, C] {
+            let segments = cluster.files_named(node, ".segment");
+            assert!(intact.iter().all(|segment| segments.contains(segment)), "{is_trimmed}");
+            assert!(cluster.files_named(node, ".stray").is_empty());
+            let progress = cluster.progress(node);
+            assert!(!progress.is_damaged && !progress.is_offline);
+        }
+    }
+}
+
+#[test]
+fn a_segment_with_unreadable_blocks_is_quarantined_before_it_is_replaced() {
+    let mut cluster = Cluster::new(&[A, B]);
+    (0..3).for_each(|number| {
+        _ = cluster.commit(A, id(1, number), text(number) + &" ".repeat(600_000))
+    });
+    cluster.advance(300);
+    let intact = cluster.files_named(B, ".segment");
+    cluster.damage(B, 1, Fault::BadBlock);
+    cluster.node(B).files.make_unreadable(&intact[0].0, 10, false).unwrap();
+    cluster.restart(B);
+    cluster.advance(3000);
+
+    assert_eq!(cluster.read_all(B).len(), 3);
+    assert!(cluster.files_named(B, ".segment") == intact);
+    assert!(cluster.files_named(B, ".stray").iter().map(|(_, bytes)| bytes).eq([&intact[0].1]));
+}

@@ -165,6 +165,7 @@ fn damage_costs_only_its_page_and_the_log_is_mended() {
         }
         assert_eq!(cluster.entries_after_power_failure(B), ["first"]);
         assert!(cluster.progress(B).is_suspect && cluster.is_in_segment(B, &entries[2]));
+        assert_eq!(cluster.files_named(B, ".stray").len(), usize::from(is_unreadable));
 
         cluster.advance(500);
         assert_eq!(cluster.entries_after_power_failure(B)[1..], entries);
@@ -270,4 +271,27 @@ fn a_measurement_omits_the_entries_that_are_only_in_memory() {
 
     replicas.with_replica(partition(), |replica| replica.call_log(SegmentLog::sync).unwrap());
     assert!(size() > before + 1000);
+}
+
+#[test]
+fn a_start_whose_reads_fail_changes_nothing() {
+    for part in ["journal-", "watermarks-"] {
+        let mut cluster = Cluster::with_journals(&[A]);
+        cluster.commit(A, id(1, 1), "second");
+        cluster.advance(200);
+
+        let files = cluster.node(A).files.copy();
+        let before = files.files();
+        files.fail_reads_of(Some(part));
+        let directory = conformance::directory("/data", false);
+        let mut storage = StoreStorage::new(Arc::new(files.clone()));
+        let error = storage.recover(&directory, &[partition()].into()).unwrap_err();
+        assert!(error.to_string().contains("cannot read"), "{error}");
+
+        let is_failing =
+            |(path, _): &(std::path::PathBuf, _)| path.to_string_lossy().contains(part);
+        assert!(
+            files.files().into_iter().filter(is_failing).eq(before.into_iter().filter(is_failing))
+        );
+    }
 }

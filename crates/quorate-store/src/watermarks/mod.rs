@@ -27,11 +27,12 @@ use quorate_broker::__private::store::StoreLink;
 use quorate_broker::replicas::ReplicaDirectory;
 use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_metadata::PartitionId;
-use quorate_storage::vfs::{OpenMode, Vfs, read_full, replace_file};
+use quorate_storage::vfs::{OpenMode, Vfs, replace_file};
 
 pub(crate) use self::pages::{MAX_EPOCHS, ScrubPosition, Watermark};
 use self::pages::{PAGE_BYTES, Page, WATERMARKS_PER_PAGE};
 use crate::io_errors::classify;
+use crate::unreadable::{quarantine, read_readable};
 
 /// Releases without watermarks refuse a directory with these files, which they would leave
 /// outdated.
@@ -111,9 +112,10 @@ impl Watermarks {
         let paths = FILE_NAMES.map(|name| directory.path().join(name));
         let mut pages = BTreeMap::<usize, Page>::new();
         let mut generations = [0; 2];
+        let mut unreadable = Vec::new();
         for (path, generation) in paths.iter().zip(&mut generations) {
-            let found =
-                read_pages(&*vfs, path, directory).map_err(|error| classify(path, error))?;
+            let (found, has_lost_blocks) = read_pages(&*vfs, path, directory)?;
+            unreadable.extend(has_lost_blocks.then_some(path));
             for (number, page) in found {
                 *generation = page.generation.max(*generation);
                 if pages.get(&number).is_none_or(|other| other.generation < page.generation) {
@@ -167,6 +169,11 @@ impl Watermarks {
             }
         }
         (0..page_count).for_each(|number| table.on_changed(number));
+
+        for path in unreadable {
+            let name = quarantine(&*vfs, path)?;
+            tracing::warn!("{} has unreadable blocks, and is kept as {name}", path.display());
+        }
 
         // A torn flush must not bring a new generation without all the suspects.
         let stored = Stored {
@@ -288,29 +295,27 @@ impl Watermarks {
     }
 }
 
-/// The readable pages of a file, each with its number.
+/// The readable pages of a file, each with its number, and whether it has lost blocks.
 fn read_pages(
     vfs: &dyn Vfs,
     path: &Path,
     directory: &ReplicaDirectory,
-) -> io::Result<Vec<(usize, Page)>> {
+) -> io::Result<(Vec<(usize, Page)>, bool)> {
     if !vfs.exists(path) {
-        return Ok(Vec::new());
+        return Ok((Vec::new(), false));
     }
 
     // A killed process may have left its last flush in the page cache.
-    let file = vfs.open(path, OpenMode::Write)?;
-    file.sync()?;
+    let named = |error| classify(path, error);
+    vfs.open(path, OpenMode::Write).and_then(|file| file.sync()).map_err(named)?;
 
+    let file = read_readable(vfs, path, 0..u64::MAX)?;
     let mut pages = Vec::new();
-    for number in 0..file.len()? as usize / PAGE_BYTES {
-        let mut bytes = vec![0; PAGE_BYTES];
-        let count = read_full(&*file, (number * PAGE_BYTES) as u64, &mut bytes);
-        bytes.truncate(count.unwrap_or_default());
-        pages
-            .extend(Page::decode(bytes.into(), directory.id(), number)?.map(|page| (number, page)));
+    for (number, bytes) in file.bytes.chunks(PAGE_BYTES).enumerate() {
+        let page = Page::decode(bytes.to_vec().into(), directory.id(), number).map_err(named)?;
+        pages.extend(page.map(|page| (number, page)));
     }
-    Ok(pages)
+    Ok((pages, file.has_lost_blocks))
 }
 
 /// The watermark of one replica.

@@ -33,9 +33,10 @@ use quorate_storage::vfs::{OpenMode, Vfs, VfsFile};
 use quorate_types::DiskSpace;
 
 use self::pages::{CANCELLED, PageWriter, Target};
-use super::files::{LogFile, LogFiles, read_readable, sync_directory};
+use super::files::{LogFile, LogFiles, sync_directory};
 use super::sync::{FinishedSync, LogSync, UnsyncedFile};
 use crate::io_errors::{catch_damage, classify, is_damage};
+use crate::unreadable::{quarantine, read_readable};
 
 const PREFIX: &str = "journal-";
 
@@ -147,7 +148,8 @@ impl Journal {
         let existing = BTreeSet::from_iter(names.iter().filter_map(|it| LogFile::parse(&it.name)));
 
         for number in numbers {
-            for ((partition, segment), runs) in self.read(number)? {
+            let file = read_readable(&*self.vfs, &self.path(number), 0..u64::MAX)?;
+            for ((partition, segment), runs) in self.decode(number, &file.bytes) {
                 if existing.contains(&(partition, LogFile::Segment(segment))) {
                     let mut files =
                         LogFiles::new(self.vfs.clone(), self.directory.path(), partition);
@@ -157,23 +159,25 @@ impl Journal {
                 }
             }
 
-            // A truncation of this process cancels nothing in the file, so it must stay deleted.
-            self.delete(number)?;
+            // A truncation of this process cancels nothing in the file, so it must not come back.
+            match file.has_lost_blocks {
+                true => self.quarantine(number, "has unreadable blocks")?,
+                false => self.delete(number)?,
+            }
         }
         Ok(())
     }
 
-    /// The bytes that a file has for each segment.
-    fn read(&self, number: u64) -> io::Result<BTreeMap<(PartitionId, u64), Vec<Run>>> {
-        let path = self.path(number);
-        let bytes = self
-            .vfs
-            .open(&path, OpenMode::Read)
-            .and_then(|file| read_readable(&*file, 0, file.len()?));
-        let bytes = bytes.map_err(|error| classify(&path, error))?;
+    fn quarantine(&self, number: u64, problem: &str) -> io::Result<()> {
+        let name = quarantine(&*self.vfs, &self.path(number))?;
+        tracing::warn!("{} {problem}, and is kept as {name}", self.path(number).display());
+        sync_directory(&*self.vfs, self.directory.path())
+    }
 
+    /// The bytes that a file has for each segment.
+    fn decode(&self, number: u64, bytes: &[u8]) -> BTreeMap<(PartitionId, u64), Vec<Run>> {
         let mut segments = BTreeMap::<_, Vec<Run>>::new();
-        let bad_pages = pages::read(self.seed(number), &bytes, |to, data| {
+        let bad_pages = pages::read(self.seed(number), bytes, |to, data| {
             let runs = segments.entry((to.partition, to.segment)).or_default();
             match runs.last_mut().filter(|(start, run)| start + run.len() as u64 == to.position) {
                 Some((_, run)) => run.extend_from_slice(data),
@@ -184,11 +188,11 @@ impl Journal {
             tracing::warn!(
                 "{} has {} torn or damaged pages from page {first} on; a log that lacks committed \
                  entries is mended from the other replicas",
-                path.display(),
+                self.path(number).display(),
                 bad_pages.len()
             );
         }
-        Ok(segments)
+        segments
     }
 
     fn delete(&self, number: u64) -> io::Result<()> {
