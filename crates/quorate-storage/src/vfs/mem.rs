@@ -133,6 +133,14 @@ impl MemVfs {
         self.disk().make_unreadable(path, position, is_curable)
     }
 
+    /// Flips a bit of a synced byte. Reads see that only after a crash or [`VfsFile::drop_cache`].
+    ///
+    /// # Errors
+    /// If the file does not exist.
+    pub fn flip_below_cache(&self, path: &Path, position: u64) -> io::Result<()> {
+        self.disk().flip_below_cache(path, position)
+    }
+
     /// The number of syncs so far.
     pub fn sync_count(&self) -> u64 {
         self.disk().syncs
@@ -236,6 +244,10 @@ impl VfsFile for MemFile {
 
     fn sync(&self) -> io::Result<()> {
         self.vfs.disk().sync(self.id)
+    }
+
+    fn drop_cache(&self) {
+        self.vfs.disk().drop_cache(self.id);
     }
 
     fn identity(&self) -> io::Result<Option<u128>> {

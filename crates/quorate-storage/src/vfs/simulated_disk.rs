@@ -301,6 +301,19 @@ impl SimulatedDisk {
         }
     }
 
+    pub(super) fn flip_below_cache(&mut self, path: &Path, position: u64) -> io::Result<()> {
+        let content = self.content_mut(self.find_file(path)?)?;
+        content.durable_bytes.get_mut(position as usize).into_iter().for_each(|byte| *byte ^= 1);
+        Ok(())
+    }
+
+    pub(super) fn drop_cache(&mut self, id: FileId) {
+        if let Ok(FileContent { bytes, durable_bytes, dirty_from, .. }) = self.content_mut(id) {
+            let clean = dirty_from.unwrap_or(bytes.len()).min(durable_bytes.len());
+            bytes[..clean].copy_from_slice(&durable_bytes[..clean]);
+        }
+    }
+
     pub(super) fn read(
         &self,
         path: &Path,

@@ -220,8 +220,11 @@ impl Draft {
         Ok(())
     }
 
+    /// The verification then reads the device.
     pub(crate) fn sync(&self) -> io::Result<()> {
-        self.file.file.sync().map_err(|error| classify(&self.file.path, error))
+        self.file.file.sync().map_err(|error| classify(&self.file.path, error))?;
+        self.file.file.drop_cache();
+        Ok(())
     }
 
     /// Writes a whole checkpoint.
@@ -433,6 +436,8 @@ impl SegmentLog {
         let Some(current) = self.checkpoint else {
             return Ok(0);
         };
+
+        self.files.drop_cache(LogFile::Checkpoint);
 
         // A new checkpoint has just been read back, and the scrub would otherwise never end.
         let (scrubbed, position) = self.checkpoint_scrub.take().unwrap_or((current, 0));

@@ -168,6 +168,11 @@ impl LogFiles {
         self.vfs.open(&self.path(file), mode).map_err(|error| self.error(file, error))
     }
 
+    /// The next read reports a file that cannot be opened.
+    pub(super) fn drop_cache(&self, file: LogFile) {
+        let _ = self.open(file, OpenMode::Read).map(|file| file.drop_cache());
+    }
+
     /// The initial value of the checksums in a segment. So a record of another log or segment is
     /// invalid, whether an operator has misplaced its file or a crash has exposed an old block.
     pub(super) fn checksum_seed(&self, number: u64) -> u32 {

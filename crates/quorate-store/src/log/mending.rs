@@ -186,14 +186,15 @@ impl SegmentLog {
         }))
     }
 
-    /// Reads about `max_bytes` from an offset on, to find damage. Returns where to continue, and
-    /// how many bytes were read.
+    /// Reads about `max_bytes` from the device, to find damage. Returns where to continue, and how
+    /// many bytes were read.
     pub(crate) fn scrub(&self, from: Offset, max_bytes: usize) -> io::Result<(Offset, usize)> {
         let mut from = from.max(self.start().offset);
         let mut bytes = 0;
         while !self.has_in_memory(from) && bytes < max_bytes {
             let segment = self.segment_of(from);
             let mut entries = Vec::new();
+            self.files.drop_cache(LogFile::Segment(segment.number));
             let mut result = self.read_segment(segment, from, max_bytes - bytes, &mut entries);
             if from == segment.start.offset {
                 result = result.and_then(|()| self.read_history_before(segment).map(drop));

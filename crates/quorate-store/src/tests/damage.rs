@@ -460,3 +460,18 @@ fn a_segment_with_unreadable_blocks_is_quarantined_before_it_is_replaced() {
     assert!(cluster.files_named(B, ".segment") == intact);
     assert!(cluster.files_named(B, ".stray").iter().map(|(_, bytes)| bytes).eq([&intact[0].1]));
 }
+
+#[test]
+fn the_scrub_reads_the_device() {
+    let mut cluster = written(2000);
+    let intact = cluster.files_named(A, ".segment");
+    for node in [A, B, C] {
+        let (path, position) = cluster.find(node, 3);
+        cluster.node(node).files.flip_below_cache(&path, position).unwrap();
+        cluster.advance(3000);
+    }
+    for node in [A, B, C] {
+        cluster.cut_power(node);
+        assert!(cluster.files_named(node, ".segment") == intact);
+    }
+}
