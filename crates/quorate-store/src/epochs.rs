@@ -47,6 +47,14 @@ impl Epochs {
         Some(self.epoch_at(end - 1)? == other.epoch_at(end - 1)?)
     }
 
+    /// The first offset from `start` on for which both lists know an epoch, but not the same one.
+    pub(crate) fn first_difference(&self, other: &Epochs, start: Offset) -> Option<Offset> {
+        let firsts = self.starts.iter().chain(&other.starts).map(|(_, first)| start.max(*first));
+        firsts
+            .filter(|at| self.epoch_at(*at).zip(other.epoch_at(*at)).is_some_and(|(a, b)| a != b))
+            .min()
+    }
+
     /// The last `count` epochs of the entries before `end`.
     pub(crate) fn up_to(&self, end: Offset, count: usize) -> Epochs {
         assert!(end <= self.end, "the epochs after the end of a log are unknown");

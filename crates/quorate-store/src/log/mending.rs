@@ -160,6 +160,7 @@ impl SegmentLog {
             let committed = &self.watermark.get().committed;
             let entries = supply.matching(&self.tail, committed, end.unwrap_or(Offset(i64::MAX)));
             if !entries.is_empty() {
+                self.remove_summary()?;
                 self.tail.write(&mut self.files, entries)?;
                 has_mended = true;
             }

@@ -7,7 +7,7 @@
 //! 3. The first sync of a segment includes the directory.
 //! 4. Removed bytes are synced away before the next append, or a power failure could bring them
 //!    back between the new entries.
-//! 5. A summary describes synced bytes, and is durably removed before any of them are cut.
+//! 5. A summary describes synced bytes, and is durably removed before any of them change.
 //! 6. The [watermark](crate::watermarks) is durably lowered before any entry below it is cut.
 //!
 //! A file is open only during a read, or while it has unsynced bytes. [`recovery`] opens a log,
@@ -316,6 +316,14 @@ impl SegmentLog {
         Ok(())
     }
 
+    /// Rule 5.
+    fn remove_summary(&mut self) -> io::Result<()> {
+        if self.files.existing.contains(&LogFile::Summary) {
+            self.files.remove(LogFile::Summary)?;
+        }
+        self.files.sync_directory()
+    }
+
     fn total_bytes(&self) -> u64 {
         self.sizes.segments.load(Ordering::Relaxed)
     }
@@ -607,11 +615,7 @@ impl ReplicaLog for SegmentLog {
             self.lower_watermark(end)?;
         }
 
-        // Rule 5.
-        if self.files.existing.contains(&LogFile::Summary) {
-            self.files.remove(LogFile::Summary)?;
-        }
-        self.files.sync_directory()?;
+        self.remove_summary()?;
 
         // The log changes from here on, so no error is temporary. Rule 4.
         self.unsynced.take().inspect(|file| file.abandon());

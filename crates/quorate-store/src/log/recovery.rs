@@ -83,11 +83,31 @@ impl SegmentLog {
         let summary = read_summary(&self.files, last);
         let summarized_end = summary.as_ref().map_or(Offset::ZERO, |summary| summary.end().offset);
         let size = self.files.size(LogFile::Segment(last))?;
-        let known = known.or(summary.filter(|summary| summary.bytes <= size));
-        let mut bad = self.read_segments(first, last, known, false)?;
+        let summary = summary.filter(|summary| known.is_none() && summary.bytes <= size);
+        let uses_summary = summary.is_some();
+        let mut bad = self.read_segments(first, last, known.or(summary), false)?;
 
-        let committed = &self.watermark.get().committed;
+        // A copy of the directory can bring back the summary of other entries.
+        let committed = self.watermark.get().committed.clone();
         let committed_end = committed.end().offset;
+        let difference =
+            |log: &Self| committed.first_difference(&log.history().epochs, log.tail.start.offset);
+        if uses_summary
+            && (bad.is_some() || self.end() < committed_end || difference(self).is_some())
+        {
+            bad = self.read_segments(first, last, None, false)?;
+        }
+
+        // No two histories differ only before a common entry, so the segment has foreign bytes.
+        if let Some(offset) = difference(self)
+            && committed.agrees_with(&self.history().epochs) == Some(true)
+        {
+            self.tail = Scan::new(&self.files, self.tail.number)?;
+            self.tail.read_until(&mut self.files, Some(offset))?;
+            let problem = format!("its entry at offset {offset} is not the committed one");
+            bad = Some(self.files.damage(LogFile::Segment(self.tail.number), problem).into());
+        }
+
         let is_contradicted = committed.agrees_with(&self.tail.history.epochs) == Some(false)
             && committed_end > self.start().offset;
         let expected_end =

@@ -475,3 +475,25 @@ fn the_scrub_reads_the_device() {
         assert!(cluster.files_named(node, ".segment") == intact);
     }
 }
+
+#[test]
+fn a_summary_of_other_entries_cuts_nothing() {
+    let mut cluster = Cluster::new(&[B, A, C]);
+    cluster.isolate(B);
+    cluster.write(B, id(1, 0), " ".repeat(200_000));
+    let node = cluster.node(B);
+    node.storage.close(&node.directory).unwrap();
+    let (path, summary) = cluster.files_named(B, ".summary").remove(0);
+
+    cluster.restart(B);
+    cluster.blocked.clear();
+    cluster.elect(&[A, C]);
+    cluster.commit(A, id(2, 0), text(0) + &" ".repeat(300_000));
+    cluster.elect(&[A, B, C]);
+    cluster.commit(A, id(2, 1), text(1));
+    cluster.advance(300);
+
+    quorate_storage::vfs::replace_file(&cluster.node(B).files, &path, &summary).unwrap();
+    cluster.restart(B);
+    assert_eq!((cluster.trust(B), cluster.end(B)), (LogTrust::Crashed, 2));
+}

@@ -295,3 +295,45 @@ fn a_start_whose_reads_fail_changes_nothing() {
         );
     }
 }
+
+/// Node B has the journal of an entry that it has since replaced by another one of the same size.
+fn with_stale_journal() -> Cluster {
+    let mut cluster = Cluster::with_journals(&[B, A, C]);
+    cluster.advance(200);
+    cluster.isolate(B);
+    cluster.write(B, id(1, 2), "lost");
+    let (path, bytes) = cluster.journals(B).remove(0);
+
+    cluster.elect(&[A, C]);
+    cluster.commit(A, id(2, 1), "kept");
+    cluster.messages.clear();
+    cluster.heal();
+    cluster.elect(&ALL);
+    cluster.commit(A, id(2, 2), "last");
+    cluster.advance(200);
+
+    let TestNode { storage, directory, files, .. } = cluster.node(B);
+    storage.close(directory).unwrap();
+    replace_file(files, &path, &bytes).unwrap();
+    cluster
+}
+
+#[test]
+fn a_journal_is_quarantined_after_a_clean_stop() {
+    let mut cluster = with_stale_journal();
+    let mut storage = StoreStorage::new(Arc::new(cluster.node(B).files.clone()));
+    let directory = conformance::directory("/data", true);
+    storage.recover(&directory, &[partition()].into()).unwrap();
+
+    assert!(cluster.is_in_segment(B, "kept") && !cluster.is_in_segment(B, "lost"));
+    assert_eq!(cluster.files_named(B, ".stray").len(), 1);
+    assert_eq!(storage.quarantined(&directory).unwrap().len(), 1);
+}
+
+#[test]
+fn an_entry_that_a_stale_journal_has_replaced_is_mended() {
+    let mut cluster = with_stale_journal();
+    assert_eq!(cluster.entries_after_power_failure(B), ["first"]);
+    cluster.advance(500);
+    assert_eq!(cluster.entries_after_power_failure(B), ["first", "kept", "last"]);
+}

@@ -17,6 +17,7 @@
 //! 5. **The journal is only an option.** If it is full, or the disk nearly is, or a flush hangs,
 //!    the logs sync their own files. All that a replay must write fits into the broker's ballast.
 //! 6. **A clean stop leaves no file,** and releases without a journal refuse a directory with one.
+//!    So a file that is found after such a stop comes from an older copy, and is quarantined.
 
 mod pages;
 
@@ -148,6 +149,10 @@ impl Journal {
         let existing = BTreeSet::from_iter(names.iter().filter_map(|it| LogFile::parse(&it.name)));
 
         for number in numbers {
+            if self.directory.was_closed_cleanly() {
+                self.quarantine(number, "is older than the last clean stop")?;
+                continue;
+            }
             let file = read_readable(&*self.vfs, &self.path(number), 0..u64::MAX)?;
             for ((partition, segment), runs) in self.decode(number, &file.bytes) {
                 if existing.contains(&(partition, LogFile::Segment(segment))) {
