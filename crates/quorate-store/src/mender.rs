@@ -134,6 +134,9 @@ impl Mender {
         }
 
         let is_lasting = round.now.since(search.since.1) >= PATIENCE;
+        if is_lasting {
+            let _ = replica.call_log(SegmentLog::end_damaged_segment);
+        }
         let link = StoreLink(replica.directory());
         link.report_damage(round.partition, first.filter(|_| is_lasting));
         if search.retry_at <= round.now {

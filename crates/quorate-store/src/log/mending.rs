@@ -71,6 +71,15 @@ impl SegmentLog {
         damaged.values().flatten().map(|scan| scan.end().offset).chain(at_end).collect()
     }
 
+    /// A start reads the last segment only up to a hole, and skips the earlier segments.
+    pub(crate) fn end_damaged_segment(&mut self) -> io::Result<()> {
+        let tail = self.tail.start.offset..self.end();
+        if self.rest.is_none() && self.holes().iter().any(|hole| tail.contains(hole)) {
+            self.begin_segment(self.tail.history.clone(), self.first_number())?;
+        }
+        Ok(())
+    }
+
     /// Notes damage in a segment for [`find_holes`](Self::find_holes), and makes its error
     /// temporary.
     pub(super) fn note_damage(&self, number: u64, error: io::Error) -> io::Error {

@@ -497,3 +497,16 @@ fn a_summary_of_other_entries_cuts_nothing() {
     cluster.restart(B);
     assert_eq!((cluster.trust(B), cluster.end(B)), (LogTrust::Crashed, 2));
 }
+
+#[test]
+fn a_lasting_hole_in_the_last_segment_hides_no_later_entry_after_a_crash() {
+    let mut cluster = written(u64::MAX);
+    [A, B, C].into_iter().for_each(|node| cluster.damage(node, 3, Fault::Flip));
+    cluster.advance(10_000);
+    for node in [A, B, C] {
+        cluster.restart(node);
+        assert_eq!((cluster.trust(node), cluster.end(node)), (LogTrust::Crashed, 40));
+    }
+    cluster.elect(&[A, B, C]);
+    cluster.commit(A, id(2, 1), "x");
+}
