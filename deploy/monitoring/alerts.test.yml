@@ -389,6 +389,7 @@ tests:
     input_series:
       - {series: 'quorate_store_replica_offline{job="s", instance="a", partition="t-0"}', values: 1x70}
       - {series: 'quorate_store_replica_damaged{job="s", instance="a", partition="t-0"}', values: 1x70}
+      - {series: 'quorate_store_replica_lost_entries{job="s", instance="a", partition="t-0"}', values: 1x70}
       - {series: 'quorate_store_replica_suspect{job="s", instance="a", partition="t-0"}', values: 1x70}
       - {series: 'quorate_store_state_failed{job="s", instance="a", partition="t-0"}', values: 1x70}
       - {series: 'quorate_store_replica_lag{job="s", instance="a", partition="t-0"}', values: 5000x70}
@@ -405,6 +406,11 @@ tests:
         exp_alerts:
           - exp_labels: {job: s, instance: a, severity: critical}
             exp_annotations: {summary: "Replicas with an entry that no other replica supplies at a: 1."}
+      - eval_time: 2m
+        alertname: QuorateStoreEntriesLost
+        exp_alerts:
+          - exp_labels: {job: s, instance: a, severity: critical}
+            exp_annotations: {summary: "Replicas that have lost committed entries at a: 1."}
       - {eval_time: 4m, alertname: QuorateStoreReplicaSuspect, exp_alerts: []}
       - eval_time: 65m
         alertname: QuorateStoreReplicaSuspect

@@ -335,6 +335,14 @@ groups:
         annotations:
           summary: "Replicas with an entry that no other replica supplies at {{ $labels.instance }}: {{ $value }}."
 
+      - alert: QuorateStoreEntriesLost
+        expr: count by (job, instance) (quorate_store_replica_lost_entries == 1)
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Replicas that have lost committed entries at {{ $labels.instance }}: {{ $value }}."
+
       - alert: QuorateStoreReplicaSuspect
         expr: count by (job, instance) (quorate_store_replica_suspect == 1)
         for: 1h

@@ -7,8 +7,8 @@ use std::time::Duration;
 use quorate_metadata::balancing::{BalancerSettings, DISK_RESERVE_CONFIG};
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_placement::balancer::{Move, MoveReason};
-use quorate_protocol::extensions::StateProblem;
-use quorate_types::{DiskSpace, MonoTime, NodeId, Offset};
+use quorate_protocol::extensions::{LostEntries, StateProblem};
+use quorate_types::{DiskSpace, MonoTime, NodeId, Offset, TopicId};
 
 use crate::heartbeat::{ReportedDisk, ReportedDisks, Sickness};
 
@@ -50,6 +50,10 @@ pub struct BalancerStatus {
     pub hung_brokers: Vec<NodeId>,
     /// The entries that a running node of a store cannot read, and that no replica can supply.
     pub damaged_entries: BTreeMap<(PartitionId, Offset), Vec<NodeId>>,
+    /// The committed entries that running nodes of a store have cut, and have not got back.
+    pub lost_entries: Vec<(NodeId, LostEntries)>,
+    /// The existing topics of which running nodes of a store have quarantined a replica.
+    pub quarantined_topics: Vec<(NodeId, TopicId)>,
     /// The running nodes of a store that are sick. A node appears once for each reason.
     pub sick_nodes: Vec<(NodeId, Sickness)>,
     /// The replicas on running nodes whose states have a problem, at most 64 for each node.
@@ -71,11 +75,15 @@ impl BalancerStatus {
 
         self.damaged_entries.clear();
         self.state_problems.clear();
-        for id in running {
-            let states = reports.stores.get(id).into_iter().flat_map(|store| &store.states);
+        self.lost_entries.clear();
+        self.quarantined_topics.clear();
+        for (id, store) in running.into_iter().filter_map(|id| Some((id, reports.stores.get(id)?)))
+        {
             self.state_problems
-                .extend(states.map(|&(partition, problem)| (id, partition, problem)));
-            for (partition, offset) in reports.stores.get(id).iter().flat_map(|it| &it.damaged) {
+                .extend(store.states.iter().map(|&(partition, problem)| (id, partition, problem)));
+            self.lost_entries.extend(store.lost.iter().map(|entries| (id, entries.clone())));
+            self.quarantined_topics.extend(store.quarantined.iter().map(|topic| (id, *topic)));
+            for (partition, offset) in &store.damaged {
                 self.damaged_entries.entry((*partition, *offset)).or_default().push(id);
             }
         }

@@ -35,6 +35,8 @@ pub struct ReplicaProgress {
     pub is_suspect: bool,
     /// Whether the log has entries that it cannot read, and waits for another replica's copy.
     pub is_damaged: bool,
+    /// Whether the replica has cut committed entries in the last week, and has not got them back.
+    pub has_lost_entries: bool,
     /// The size of the files with bytes that were cut from the log, or wait to be mended.
     pub kept_bytes: u64,
     /// The first offset that has not expired.
@@ -148,6 +150,7 @@ impl HostedReplicas {
                 is_offline: replica.is_offline(),
                 is_suspect: replica.log().trust().is_suspect(),
                 is_damaged: replica.log().is_damaged(),
+                has_lost_entries: replica.log().lost_entries().is_some(),
                 kept_bytes: hosted.other_bytes(),
                 state: locked.state.as_ref().map(|state| state.status().progress(replica.log())),
                 start,

@@ -48,6 +48,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(16);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_hours(1);
 
+/// An operator can dismiss a loss at any time, by deleting its file.
+const LOSS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
 /// How long a log without a retention keeps the bytes that it has cut.
 const MAX_KEPT_AGE: Duration = Duration::from_hours(7 * 24);
 
@@ -66,6 +69,7 @@ pub(crate) struct Retention {
     /// Rule 4: the log has had this position at this time.
     noticed: Option<(LogPosition, MonoTime)>,
     last_cut: Option<Cut>,
+    next_loss_check: MonoTime,
 }
 
 /// Rule 5: the kept bytes are older than a time, and than the entries from an offset on.
@@ -92,6 +96,7 @@ impl Retention {
             backoff: None,
             noticed: None,
             last_cut: None,
+            next_loss_check: MonoTime::ZERO,
         }
     }
 
@@ -267,6 +272,7 @@ impl Retention {
             && cut.before < log.start().offset)
             || log.kept_since().is_some_and(|since| Some(since) <= self.cutoff(round));
         let have_expired = have_expired && may_trim(replica, round);
+        self.report_loss(replica, is_old, round);
 
         if !have_expired && !replica.log().are_kept_files_needless(is_old) {
             return;
@@ -275,6 +281,22 @@ impl Retention {
             return round.request_job();
         }
         let _ = replica.call_log(|log| log.delete_kept_files(have_expired));
+    }
+
+    fn report_loss(&mut self, replica: &mut Replica, is_old: bool, round: &mut Round) {
+        if !replica.log().has_losses() {
+            return;
+        }
+        if self.next_loss_check <= round.now {
+            if !round.is_in_job() {
+                return round.request_job();
+            }
+            self.next_loss_check = round.now + LOSS_CHECK_INTERVAL;
+            let _ = replica.call_log(|log| log.forget_settled_losses(is_old));
+            StoreLink(replica.directory())
+                .report_loss(round.partition, replica.log().lost_entries());
+        }
+        round.wake_at(self.next_loss_check);
     }
 }
 

@@ -333,6 +333,7 @@ impl ReplicaStorage for StoreStorage {
             self.replicas.change(partition, &hosted.replica, StoreReplica::stop);
             let replica = &mut hosted.replica.lock().replica;
             StoreLink(directory).report_crashed(partition, false);
+            StoreLink(directory).report_loss(partition, None);
 
             // The files may be kept, and be the last copy.
             if reason == RemovalReason::Unknown {
@@ -350,6 +351,9 @@ impl ReplicaStorage for StoreStorage {
             files = replica.log().abandon_files();
         }
 
+        if reason == RemovalReason::Moved {
+            files.quarantine_lost_entries()?;
+        }
         files.remove_all(reason == RemovalReason::Unknown)?;
         if reason == RemovalReason::Deleted {
             files.remove_strays()?;

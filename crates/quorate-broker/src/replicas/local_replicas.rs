@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use quorate_metadata::__private::store_settings::is_trimming_paused;
 use quorate_metadata::{Delta, PartitionId};
-use quorate_protocol::extensions::{ClockError, Extension};
+use quorate_protocol::extensions::{ClockError, Extension, StoreReport};
 use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
 use quorate_types::{
     BrokerEpoch, DirectoryId, ErrorCode, MonoTime, NodeId, Offset, TopicId, WallTime,
@@ -206,6 +206,8 @@ impl LocalReplicas {
             report.clock_ms = self.store_clock.report(now, id).unwrap_or(0);
             self.trim_lease.on_heartbeat(now, id);
             report.doubts_metadata = self.trim_lease.has_doubts();
+            let quarantined = self.table.quarantined_topics.iter().take(StoreReport::MAX_ITEMS);
+            report.quarantined = quarantined.map(|topic| topic.0).collect();
             self.store_monitor.add_to_report(now, &mut report);
             report.add_to(&mut heartbeat.unknown_tags);
         }

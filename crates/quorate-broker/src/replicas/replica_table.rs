@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use quorate_metadata::__private::watermarks::{LogTrust, changes_only_generations};
 use quorate_metadata::balancing::OUT_OF_SPACE_CONFIG;
 use quorate_metadata::{ConfigKind, ConfigResource, Delta, ImageSection, Partition, PartitionId};
-use quorate_types::{BrokerEpoch, DirectoryId, LeaderEpoch, NodeId, Offset};
+use quorate_types::{BrokerEpoch, DirectoryId, LeaderEpoch, NodeId, Offset, TopicId};
 
 use super::disk_reporter::PausedCopies;
 use super::found_replicas::choose_directories;
@@ -62,6 +62,8 @@ pub(super) struct ReplicaTable {
     replicas: BTreeMap<PartitionId, Replica>,
     /// The partitions led here whose ISR lacks a replica. They are updated when brokers change.
     under_replicated: BTreeSet<PartitionId>,
+    /// The existing topics of which this broker has quarantined a replica.
+    pub(super) quarantined_topics: BTreeSet<TopicId>,
     /// The replicas that are [lost](DirectoryId::LOST) according to either this broker or the
     /// metadata, but not both.
     misreported: BTreeSet<PartitionId>,
@@ -89,6 +91,7 @@ impl ReplicaTable {
             paused: PausedCopies::default(),
             replicas: BTreeMap::new(),
             under_replicated: BTreeSet::new(),
+            quarantined_topics: BTreeSet::new(),
             misreported: BTreeSet::new(),
             lost: LostEntries::default(),
             log_reporter: LogReporter::default(),
@@ -166,6 +169,7 @@ impl ReplicaTable {
         let image = &self.metadata.image;
         let mut bytes = 0u64;
         let mut deleted = BTreeSet::new();
+        self.quarantined_topics.clear();
         for (id, directory, size) in quarantined {
             if !self.removals.is_deleted(image, id) {
                 bytes = bytes.saturating_add(size);
@@ -174,6 +178,7 @@ impl ReplicaTable {
             }
             if image.topics().by_id(id.topic).is_some() {
                 self.removals.known.insert(id.topic);
+                self.quarantined_topics.extend((size > 0).then_some(id.topic));
             }
         }
 

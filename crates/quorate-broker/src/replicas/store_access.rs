@@ -4,7 +4,7 @@
 use std::io;
 use std::time::Duration;
 
-pub use quorate_protocol::extensions::StateProblem;
+pub use quorate_protocol::extensions::{LostEntries, StateProblem};
 use quorate_types::{ErrorCode, MonoTime, NodeId, Offset};
 
 pub use super::agreed_clock::AgreedClock;

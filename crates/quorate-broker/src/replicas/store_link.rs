@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_metadata::__private::watermarks::stored_generations;
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_protocol::extensions::{
-    DamagedEntry, DirectoryGeneration, StateProblem, StateReport, StoreReport,
+    DamagedEntry, DirectoryGeneration, LostEntries, StateProblem, StateReport, StoreReport,
 };
 use quorate_types::{DirectoryId, LeaderEpoch, MonoTime, NodeId, Offset};
 
@@ -26,6 +26,7 @@ pub(super) struct SharedWithStore {
     pub closed: ClosedReplicas,
     generation: Option<i64>,
     damaged: BTreeMap<PartitionId, Offset>,
+    lost: BTreeMap<PartitionId, LostEntries>,
     states: BTreeMap<PartitionId, StateProblem>,
     crashed: BTreeSet<PartitionId>,
     trims_until: MonoTime,
@@ -123,6 +124,15 @@ impl StoreLink<'_> {
         };
     }
 
+    /// Reports committed entries that a replica has not got back, or that there are none any more.
+    pub fn report_loss(self, id: PartitionId, entries: Option<LostEntries>) {
+        let lost = &mut self.0.shared_with_store().lost;
+        match entries {
+            Some(entries) => lost.insert(id, entries),
+            None => lost.remove(&id),
+        };
+    }
+
     /// Reports what is wrong with a replica's state, or that nothing is any more.
     pub fn report_state(self, id: PartitionId, problem: Option<StateProblem>) {
         let states = &mut self.0.shared_with_store().states;
@@ -192,6 +202,9 @@ pub(super) fn store_report<'a>(
         report
             .states
             .extend(states.map(|(id, problem)| StateReport::new(id.topic.0, id.index, *problem)));
+
+        let room = StoreReport::MAX_ITEMS - report.lost.len();
+        report.lost.extend(shared.lost.values().take(room).cloned());
 
         let room = StoreReport::MAX_ITEMS - report.damaged.len();
         report.damaged.extend(shared.damaged.iter().take(room).map(|(id, offset)| DamagedEntry {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use quorate_metadata::__private::store_settings::are_stores;
 use quorate_metadata::__private::watermarks::has_watermarks;
 use quorate_metadata::{MetadataImage, PartitionId};
-use quorate_protocol::extensions::{ClockError, StateProblem, StoreReport};
+use quorate_protocol::extensions::{ClockError, LostEntries, StateProblem, StoreReport};
 use quorate_protocol::records::MetadataRecord;
 use quorate_types::{MonoTime, NodeId, Offset, TopicId, WallTime};
 
@@ -42,6 +42,8 @@ pub(crate) struct ReportedStore {
     pub stored_at: Option<MonoTime>,
     /// The entries that the node cannot read, and that no running replica can supply.
     pub damaged: BTreeMap<PartitionId, Offset>,
+    pub lost: Vec<LostEntries>,
+    pub quarantined: Vec<TopicId>,
     pub states: Vec<(PartitionId, StateProblem)>,
     /// Whether none of the node's logs has been through a crash since it was last in sync.
     pub is_intact: bool,
@@ -86,6 +88,11 @@ impl ReportedStores {
             let id = PartitionId::new(TopicId(state.topic_id), state.index);
             image.topics().partition(id)?.has_replica(node).then_some((id, state.problem()?))
         });
+        let exists = |topic: &TopicId| image.topics().by_id(*topic).is_some();
+        let lost = report.lost.iter().take(StoreReport::MAX_ITEMS);
+        let lost = lost.filter(|entries| exists(&TopicId(entries.topic_id)));
+        let quarantined =
+            report.quarantined.iter().take(StoreReport::MAX_ITEMS).map(|id| TopicId(*id));
         let followers = report.stalled_followers.iter().take(StoreReport::MAX_ITEMS);
         let slow = report.is_slow.then_some(Sickness::SlowLeader);
         let unanswered = report.is_unanswered.then_some(Sickness::UnansweredLeader);
@@ -94,6 +101,8 @@ impl ReportedStores {
         *store = ReportedStore {
             stored_at: store.stored_at,
             damaged: damaged.collect(),
+            lost: lost.cloned().collect(),
+            quarantined: quarantined.filter(exists).collect(),
             states: states.collect(),
             is_intact: report.is_intact,
             stall: slow.or(unanswered).or(report.has_failed_state.then_some(Sickness::FailedState)),

@@ -10,8 +10,8 @@ use quorate_metadata::PartitionId;
 use quorate_metadata::balancing::{
     BrokerMark, DISK_RESERVE_CONFIG, PAUSED_CONFIG, REBALANCE_CONFIG, REPLACE_AFTER_CONFIG,
 };
-use quorate_protocol::extensions::StateProblem;
-use quorate_types::{DiskSpace, NodeId};
+use quorate_protocol::extensions::{LostEntries, StateProblem};
+use quorate_types::{DiskSpace, NodeId, TopicId};
 
 use super::{MAX_EXAMPLES, Problem, ProblemKind, format_count, format_duration};
 
@@ -68,6 +68,11 @@ pub fn balancer_problems(
     }
     let sick = status.sick_nodes.iter().take(MAX_EXAMPLES);
     problems.extend(sick.map(|(id, sickness)| sick_node_problem(*id, *sickness)));
+
+    let with_topic = |id: TopicId, problem: Problem| {
+        let topic = image.topics().by_id(id).filter(|_| shows_names);
+        Problem { detail: topic.map(|topic| format!("its topic is {}", topic.name())), ..problem }
+    };
     for (&(id, offset), nodes) in status.damaged_entries.iter().take(MAX_EXAMPLES) {
         let brokers =
             Vec::from_iter(nodes.iter().map(|node| format!("broker {node}"))).join(" and ");
@@ -76,17 +81,24 @@ pub fn balancer_problems(
              replica can supply it; start the other replicas, or else create the empty file {id}.salvage \
              beside each damaged log and restart those nodes, which drops all entries from there on"
         );
-        let topic = image.topics().by_id(id.topic).filter(|_| shows_names);
-        problems.push(Problem {
-            detail: topic.map(|topic| format!("its topic is {}", topic.name())),
-            ..Problem::new(ProblemKind::DamagedEntry, nodes.first().copied(), summary)
-        });
+        let problem = Problem::new(ProblemKind::DamagedEntry, nodes.first().copied(), summary);
+        problems.push(with_topic(id.topic, problem));
     }
-    let mut states = Vec::from_iter(status.state_problems.iter().map(|&(node, id, problem)| {
-        let topic = image.topics().by_id(id.topic).filter(|_| shows_names);
-        let detail = topic.map(|topic| format!("its topic is {}", topic.name()));
-        Problem { detail, ..state_problem(node, id, problem) }
-    }));
+    for (node, entries) in status.lost_entries.iter().take(MAX_EXAMPLES) {
+        problems.push(with_topic(TopicId(entries.topic_id), loss_problem(*node, entries)));
+    }
+    for &(node, topic) in status.quarantined_topics.iter().take(MAX_EXAMPLES) {
+        let summary = format!(
+            "Broker {node} has quarantined a replica that may have the last copy of some entries; keep its \
+             files {topic}-*[0-9].stray until you know that the topic lacks nothing, and then delete them"
+        );
+        let problem = Problem::new(ProblemKind::QuarantinedReplica, Some(node), summary);
+        problems.push(with_topic(topic, problem));
+    }
+    let states = status.state_problems.iter();
+    let mut states = Vec::from_iter(
+        states.map(|&(node, id, problem)| with_topic(id.topic, state_problem(node, id, problem))),
+    );
     states.sort_by_key(|problem| !problem.kind.is_critical());
     problems.extend(states.into_iter().take(MAX_EXAMPLES));
 
@@ -101,6 +113,17 @@ pub fn balancer_problems(
     let full = full.take(MAX_EXAMPLES);
     problems.extend(full.map(|(id, disk)| full_broker_problem(image, *id, disk, shows_names)));
     problems
+}
+
+fn loss_problem(node: NodeId, entries: &LostEntries) -> Problem {
+    let LostEntries { topic_id, index, from, end, last_epoch, .. } = *entries;
+    let id = PartitionId::new(TopicId(topic_id), index);
+    let summary = format!(
+        "Broker {node} has cut committed entries of the partition {id} between the offsets {from} and \
+         {end}, and has not got them back; if it had room, their bytes are in its files {id}.*.stray; \
+         to dismiss this problem, delete its file {id}.{from}-{end}-{last_epoch}.lost.stray"
+    );
+    Problem::new(ProblemKind::LostEntries, Some(node), summary)
 }
 
 fn state_problem(node: NodeId, id: PartitionId, problem: StateProblem) -> Problem {

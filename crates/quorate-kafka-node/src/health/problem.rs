@@ -126,6 +126,10 @@ problem_kinds! {
     SlowState = "slowState",
     /// The stores trim nothing, because a retention may be outdated.
     PausedTrimming = "pausedTrimming",
+    /// A node of a store has cut committed entries, and has not got them back.
+    LostEntries = "lostEntries",
+    /// A node of a store has quarantined a replica of a topic that exists.
+    QuarantinedReplica = "quarantinedReplica",
 }
 
 impl ProblemKind {
@@ -143,6 +147,7 @@ impl ProblemKind {
                 | OutOfSpace
                 | HungStorage
                 | DamagedEntry
+                | LostEntries
                 | FailedState
                 | OfflinePartitions
                 | PartitionsBelowMinIsr

@@ -87,7 +87,8 @@ pub use snapshot::{
     SnapshotRecoveries,
 };
 pub use store_report::{
-    ClockError, DamagedEntry, DirectoryGeneration, HandOver, StateProblem, StateReport, StoreReport,
+    ClockError, DamagedEntry, DirectoryGeneration, HandOver, LostEntries, StateProblem,
+    StateReport, StoreReport,
 };
 
 use crate::codec::{Message, RawTaggedField, Reader, UnknownTags};

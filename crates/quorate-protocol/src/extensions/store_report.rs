@@ -41,6 +41,12 @@ pub struct StoreReport {
     /// its replicas. The controller then pauses the trimming.
     #[field(tag = 8)]
     pub doubts_metadata: bool,
+    /// The first few ranges of committed entries that this node has cut, and has not got back.
+    #[field(tag = 9)]
+    pub lost: Vec<LostEntries>,
+    /// The topics of the first few quarantined replicas, if those topics still exist.
+    #[field(tag = 10)]
+    pub quarantined: Vec<Uuid>,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }
@@ -119,6 +125,23 @@ pub struct DamagedEntry {
     pub index: i32,
     /// The offset of the entry.
     pub offset: i64,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+/// Committed entries that a replica has cut.
+#[derive(Debug, Clone, PartialEq, Eq, Fields)]
+pub struct LostEntries {
+    /// The partition's topic.
+    pub topic_id: Uuid,
+    /// The partition's index.
+    pub index: i32,
+    /// The first offset that may be lost.
+    pub from: i64,
+    /// The end of the entries.
+    pub end: i64,
+    /// The leader epoch of the last one.
+    pub last_epoch: i32,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

@@ -11,6 +11,7 @@
 //! | `damaged` | nothing; a release without watermarks has found damage, which is no torn write |
 //! | `salvage` | nothing; an operator creates it to keep the readable prefix of a damaged log |
 //! | `7-1.cut.stray` | bytes that were cut from segment 7, and are [kept](super::kept) for a while |
+//! | `40-90-3.lost.stray` | nothing; committed entries from offset 40 to 90, the last in epoch 3, are [lost](super::losses) |
 //! | `….1.stray` | a quarantined file, which stays until its topic is deleted or its entries expire |
 //!
 //! The range reveals a missing segment. One rename changes it atomically, and needs no free space.
@@ -24,8 +25,9 @@ use std::sync::Arc;
 use bytes::BufMut;
 use quorate_metadata::PartitionId;
 use quorate_storage::vfs::{OpenMode, Vfs, VfsFile, read_full};
-use quorate_types::{TopicId, Uuid};
+use quorate_types::{LeaderEpoch, Offset, TopicId, Uuid};
 
+use super::losses::Loss;
 use super::records::RecordReader;
 use crate::codec::PutField;
 use crate::io_errors::{catch_damage, classify, lacks_descriptor};
@@ -42,6 +44,7 @@ pub(crate) enum LogFile {
     Salvage,
     Checkpoint,
     Draft(u64),
+    Lost(Loss),
     /// The segment, and a number that makes the name unique.
     Kept(u64, u64),
 }
@@ -65,6 +68,11 @@ impl LogFile {
                 let (segment, count) = numbers.split_once('-')?;
                 LogFile::Kept(number(segment)?, number(count)?)
             }
+            Some((numbers, "lost.stray")) => {
+                let [from, end, epoch] = Vec::from_iter(numbers.split('-')).try_into().ok()?;
+                let (from, end) = (Offset(from.parse().ok()?), Offset(end.parse().ok()?));
+                LogFile::Lost(Loss { from, end, last_epoch: LeaderEpoch(epoch.parse().ok()?) })
+            }
             Some(("checkpoint", rest)) => LogFile::Draft(number(rest.strip_suffix(".tmp")?)?),
             None if suffix == "checkpoint" => LogFile::Checkpoint,
             None if suffix == "summary" => LogFile::Summary,
@@ -85,6 +93,9 @@ impl LogFile {
             LogFile::Salvage => format!("{partition}.salvage"),
             LogFile::Checkpoint => format!("{partition}.checkpoint"),
             LogFile::Draft(number) => format!("{partition}.checkpoint.{number}.tmp"),
+            LogFile::Lost(Loss { from, end, last_epoch }) => {
+                format!("{partition}.{from}-{end}-{last_epoch}.lost.stray")
+            }
             LogFile::Kept(segment, count) => format!("{partition}.{segment}-{count}.cut.stray"),
         }
     }
@@ -119,12 +130,20 @@ pub(crate) struct LogFiles {
     pub existing: BTreeSet<LogFile>,
     /// The names of the partition's quarantined files.
     pub strays: BTreeSet<String>,
+    pub unstored_losses: BTreeSet<LogFile>,
 }
 
 impl LogFiles {
     pub(crate) fn new(vfs: Arc<dyn Vfs>, directory: &Path, partition: PartitionId) -> LogFiles {
-        let (existing, strays) = Default::default();
-        LogFiles { vfs, directory: directory.to_owned(), partition, existing, strays }
+        let (existing, strays, unstored_losses) = Default::default();
+        LogFiles {
+            vfs,
+            directory: directory.to_owned(),
+            partition,
+            existing,
+            strays,
+            unstored_losses,
+        }
     }
 
     pub(crate) fn path(&self, file: LogFile) -> PathBuf {
@@ -418,6 +437,11 @@ impl LogFiles {
         }
         self.strays.clear();
         self.sync_directory()
+    }
+
+    /// The kept bytes of a loss may be the last copy of its entries.
+    pub(crate) fn quarantine_lost_entries(&mut self) -> io::Result<()> {
+        if self.losses().next().is_some() { self.quarantine_kept() } else { Ok(()) }
     }
 
     pub(super) fn quarantine_kept(&mut self) -> io::Result<()> {

@@ -7,7 +7,7 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
-use quorate_broker::replicas::LogPosition;
+use quorate_broker::replicas::{LogPosition, ReplicaLog};
 use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_types::WallTime;
 
@@ -36,9 +36,9 @@ impl SegmentLog {
         !self.files.kept().is_empty()
     }
 
-    /// Whether the partition has kept or quarantined files here.
+    /// Whether the partition has kept or quarantined files here, or a loss.
     pub(crate) fn has_other_files(&self) -> bool {
-        self.has_kept_files() || !self.files.strays.is_empty()
+        self.has_kept_files() || self.has_losses() || !self.files.strays.is_empty()
     }
 
     /// A time at which all those files have existed.
@@ -75,6 +75,7 @@ impl SegmentLog {
     /// are left, which this log must not use any more.
     pub(crate) fn keep_everything(&mut self) -> io::Result<LogFiles> {
         self.abandon_files();
+        self.note_loss(self.start().offset);
         self.note_kept_files(self.watermark.get().committed.end());
         self.watermark.update_durably(|watermark| {
             let Watermark { kept_until, .. } = *watermark;
@@ -84,7 +85,7 @@ impl SegmentLog {
         for file in self.files.existing.clone() {
             match file {
                 LogFile::Segment(_) | LogFile::Checkpoint => self.files.keep(file)?,
-                LogFile::Kept(..) => {}
+                LogFile::Kept(..) | LogFile::Lost(_) => {}
                 _ => self.files.remove(file)?,
             }
         }

@@ -19,6 +19,7 @@ mod checkpoint;
 mod files;
 mod journal;
 mod kept;
+mod losses;
 mod mending;
 mod records;
 mod recovery;
@@ -230,6 +231,7 @@ impl SegmentLog {
 
     /// Rule 6.
     fn lower_watermark(&mut self, end: Offset) -> io::Result<()> {
+        self.note_loss(end.max(self.start().offset));
         let committed = self.tail.history.epochs.up_to(end, MAX_EPOCHS);
         self.watermark.update_durably(|watermark| watermark.committed = committed)
     }

@@ -246,6 +246,11 @@ impl SegmentLog {
         let committed = self.watermark.get().committed.end();
         tracing::warn!("{}; the log is cut at offset {}", rest.cause, self.end());
 
+        // A log that contradicts its watermark does not know where the two have parted.
+        let epochs = &self.history().epochs;
+        let is_contradicted = self.watermark.get().committed.agrees_with(epochs) == Some(false);
+        self.note_loss(if is_contradicted { self.start().offset } else { self.end() });
+
         // The next start would otherwise find a log that agrees with its watermark.
         let first = self.first_number();
         self.watermark.update_durably(|watermark| {

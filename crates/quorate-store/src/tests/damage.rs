@@ -281,8 +281,8 @@ fn a_torn_flush_loses_only_that_flush() {
     assert_eq!((cluster.progress(A).high_watermark.0, cluster.trust(A)), (40, LogTrust::Crashed));
 }
 
-#[test]
-fn commits_that_a_forced_election_removes_are_kept_for_a_week() {
+/// A forced election has removed the 20 entries that only node A has had.
+fn with_lost_commits() -> Cluster {
     let mut cluster = Cluster::new(&[A]);
     cluster.node(A).storage.max_segment_bytes = 1000;
     cluster.elect(&[A]);
@@ -295,6 +295,41 @@ fn commits_that_a_forced_election_removes_are_kept_for_a_week() {
     cluster.commit(B, id(2, 0), "x");
     cluster.blocked.clear();
     cluster.elect(&[B, C, A]);
+    cluster
+}
+
+#[test]
+fn lost_commits_are_reported_for_a_week_or_until_their_file_is_deleted() {
+    for is_dismissed in [false, true] {
+        let mut cluster = with_lost_commits();
+        cluster.cut_power(A);
+        cluster.elect(&[B, C, A]);
+        cluster.skip(6 * 24 * 3_600_000);
+        let lost = |cluster: &mut Cluster| [A, B].map(|it| cluster.progress(it).has_lost_entries);
+        assert_eq!(lost(&mut cluster), [true, false]);
+
+        let (path, _) = cluster.files_named(A, ".0-20-1.lost.stray").remove(0);
+        match is_dismissed {
+            true => cluster.node(A).files.remove(&path).unwrap(),
+            false => cluster.skip(2 * 24 * 3_600_000),
+        }
+        cluster.advance(2100);
+        assert_eq!(lost(&mut cluster), [false; 2]);
+        assert_eq!(cluster.files_named(A, ".lost.stray"), []);
+    }
+}
+
+#[test]
+fn a_move_keeps_the_bytes_of_lost_commits() {
+    let mut cluster = with_lost_commits();
+    let TestNode { storage, directory, .. } = cluster.node(A);
+    storage.remove(partition(), directory, RemovalReason::Moved).unwrap();
+    assert_eq!(cluster.disks_with(&text(19)), [A]);
+}
+
+#[test]
+fn commits_that_a_forced_election_removes_are_kept_for_a_week() {
+    let mut cluster = with_lost_commits();
 
     // No flush has run since the truncation.
     cluster.cut_power(A);
@@ -329,7 +364,7 @@ fn a_rebuild_keeps_the_old_files_until_it_is_in_sync_or_needs_their_room() {
         } else {
             cluster.assign(B, &[A, B]);
         }
-        cluster.advance(10);
+        cluster.advance(2010);
         assert_eq!(cluster.files_named(B, ".stray"), []);
     }
 }
@@ -374,7 +409,8 @@ fn the_only_replica_is_cut_only_with_consent() {
     cluster.kill(A);
     cluster.elect(&[A]);
     assert_eq!(cluster.read_all(A).len(), 30);
-    assert_eq!(cluster.files_named(A, ".stray").len(), 1);
+    assert_eq!(cluster.files_named(A, ".1.stray").len(), 1);
+    assert!(cluster.progress(A).has_lost_entries);
 }
 
 #[test]

@@ -16,11 +16,12 @@ const PATIENCE: Duration = Duration::from_secs(1);
 type ReplicaMetric = (&'static str, &'static str, fn(&ReplicaProgress) -> f64);
 
 #[rustfmt::skip]
-const REPLICA_METRICS: [ReplicaMetric; 8] = [
+const REPLICA_METRICS: [ReplicaMetric; 9] = [
     ("quorate_store_replica_leader", "1 if the replica leads.", |replica| replica.is_leader.into()),
     ("quorate_store_replica_offline", "1 if the replica or its disk has failed.", |replica| replica.is_offline.into()),
     ("quorate_store_replica_suspect", "1 if the replica may have lost entries, and is not in sync yet.", |replica| replica.is_suspect.into()),
     ("quorate_store_replica_damaged", "1 if the replica waits for a good copy of an entry.", |replica| replica.is_damaged.into()),
+    ("quorate_store_replica_lost_entries", "1 if the replica has cut committed entries, and has not got them back.", |replica| replica.has_lost_entries.into()),
     ("quorate_store_replica_kept_bytes", "Size of the files with bytes that were cut from the log.", |replica| replica.kept_bytes as f64),
     ("quorate_store_replica_bytes", "Size of the replica's log.", |replica| replica.bytes as f64),
     ("quorate_store_replica_end_offset", "End of the replica's log.", |replica| replica.end.0 as f64),
