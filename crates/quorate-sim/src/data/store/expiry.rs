@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_broker::replicas::ReplicaLog;
-use quorate_metadata::PartitionId;
+use quorate_metadata::__private::store_settings::TRIMMING_PAUSED_CONFIG;
+use quorate_metadata::{ConfigResource, PartitionId};
 use quorate_protocol::messages::IncrementalAlterConfigsRequest;
 use quorate_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig,
@@ -83,19 +84,39 @@ impl DataSimulation<Store> {
         })
     }
 
+    /// After a recovery, the runbook then ends the pause in trimming.
     fn set_retention(&mut self) -> CheckResult {
-        let value = Some(RETENTION.as_millis().to_string());
-        let config = AlterableConfig { name: "retention.ms".into(), value, ..Default::default() };
+        let value = RETENTION.as_millis().to_string();
+        self.configure(&ConfigResource::topic(TOPIC), "retention.ms", Some(&value))?;
+        if self.faults.disaster.is_some() {
+            self.configure(&ConfigResource::cluster(), TRIMMING_PAUSED_CONFIG, None)?;
+        }
+        Ok(())
+    }
+
+    /// Sets or deletes a key.
+    fn configure(
+        &mut self,
+        resource: &ConfigResource,
+        name: &str,
+        value: Option<&str>,
+    ) -> CheckResult {
+        let config = AlterableConfig {
+            name: name.into(),
+            config_operation: value.is_none().into(),
+            value: value.map(Into::into),
+            ..Default::default()
+        };
         let resources = vec![AlterConfigsResource {
-            resource_type: 2,
-            resource_name: TOPIC.into(),
+            resource_type: resource.kind.0,
+            resource_name: resource.name.to_string(),
             configs: vec![config],
             ..Default::default()
         }];
         let request = IncrementalAlterConfigsRequest { resources, ..Default::default() };
-        self.wait_until("a retention can be set", |this| {
+        self.wait_until("a setting can be changed", |this| {
             this.nodes.send_to_controller(request.clone())?;
-            Ok(this.image().configs().topic_config(TOPIC, "retention.ms").is_some())
+            Ok(this.image().configs().get(resource, name) == value)
         })
     }
 
@@ -134,8 +155,10 @@ impl DataSimulation<Store> {
     /// Whether each log is empty and has a single segment, and no other file has entries.
     fn have_all_entries_left(&self) -> bool {
         self.partitions.iter().all(|id| {
-            let has_entries =
-                |name: &&String| name.ends_with(".segment") || name.ends_with(".stray");
+            let has_entries = |name: &&String| {
+                name.ends_with(".segment")
+                    || (name.ends_with(".stray") && !name.ends_with(".lost.stray"))
+            };
             let file_count = self.file_names(&format!("{id}.")).iter().filter(has_entries).count();
             let bounds = self.bounds(*id);
             file_count == self.brokers.len()
