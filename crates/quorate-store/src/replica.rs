@@ -266,14 +266,18 @@ impl StoreReplica {
 
         self.begin_sync(round);
         self.reads.serve(&mut self.replica, round);
-        if is_whole {
-            let limit = self.advance_state(acknowledged, round);
-            self.retention.apply(&mut self.replica, limit, round);
-        }
+        let trim_limit = is_whole.then(|| self.advance_state(acknowledged, round));
         for query in std::mem::take(&mut round.queries) {
             round.fail(&query.caller, StoreError::StateUnavailable);
         }
-        self.retention.expire_kept_files(&mut self.replica, round);
+
+        // A role that has arrived during this round may have another retention.
+        if self.next_role.lock().is_none() {
+            if let Some(limit) = trim_limit {
+                self.retention.apply(&mut self.replica, limit, round);
+            }
+            self.retention.expire_kept_files(&mut self.replica, round);
+        }
         self.store_watermark();
 
         let log = self.replica.log();

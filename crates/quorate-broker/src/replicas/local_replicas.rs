@@ -233,7 +233,7 @@ impl LocalReplicas {
         // Kafka's controllers and those of 0.3 name no end, so only the contact counts with them.
         if response.error_code.is_none() && self.phase == Phase::Running {
             let metadata_end = Offset(error.map_or(0, |error| error.metadata_end));
-            self.trim_lease.on_response(id, metadata_end, interval);
+            self.trim_lease.on_response(id, metadata_end.max(self.table.metadata().end), interval);
             self.share_trim_lease();
         }
     }

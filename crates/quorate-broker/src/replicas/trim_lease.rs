@@ -27,7 +27,6 @@ pub(super) struct TrimLease {
     pending: Option<(Offset, MonoTime)>,
     until: MonoTime,
     has_doubts: bool,
-    is_paused: bool,
 }
 
 impl TrimLease {
@@ -35,6 +34,7 @@ impl TrimLease {
         self.sent = Some((id, now));
     }
 
+    /// `metadata_end` is the end of the controller's log, or of the node's image if that is later.
     pub(super) fn on_response(
         &mut self,
         id: RequestNumber,
@@ -55,8 +55,12 @@ impl TrimLease {
         if let Some((_, until)) = self.pending.take_if(|(end, _)| *end <= applied_end) {
             self.until = until;
         }
-        self.is_paused = is_paused;
-        self.has_doubts &= !is_paused;
+
+        // The image shows the end of a pause before the replicas have the corrected settings. So
+        // only a response after that end allows trimming again.
+        if is_paused {
+            *self = TrimLease { sent: self.sent, ..TrimLease::default() };
+        }
     }
 
     pub(super) fn doubt_metadata(&mut self) {
@@ -74,7 +78,7 @@ impl TrimLease {
 
     /// The node may trim before this time.
     pub(super) fn end(&self) -> MonoTime {
-        if self.has_doubts || self.is_paused { MonoTime::ZERO } else { self.until }
+        if self.has_doubts { MonoTime::ZERO } else { self.until }
     }
 }
 
@@ -108,11 +112,24 @@ mod tests {
     fn only_the_end_of_a_pause_ends_a_doubt() {
         let mut lease = TrimLease::default();
         lease.doubt_metadata();
-        exchange(&mut lease, 100, Offset::ZERO);
         let ends = [false, true, false].map(|is_paused| {
+            exchange(&mut lease, 100, Offset::ZERO);
             lease.update(Offset::ZERO, is_paused);
             lease.end().0
         });
         assert_eq!(ends, [0, 0, 100]);
+    }
+
+    #[test]
+    fn the_end_of_a_pause_counts_once_the_replicas_have_the_settings_before_it() {
+        let mut lease = TrimLease::default();
+        exchange(&mut lease, 100, Offset(10));
+        lease.update(Offset(10), true);
+        lease.update(Offset(10), false);
+        assert_eq!(lease.end(), MonoTime::ZERO);
+
+        exchange(&mut lease, 200, Offset(12));
+        lease.update(Offset(12), false);
+        assert_eq!(lease.end(), MonoTime(200));
     }
 }
