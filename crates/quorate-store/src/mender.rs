@@ -6,7 +6,7 @@
 //!
 //! | Case | A log that is only a prefix | Any other log |
 //! |---|---|---|
-//! | the leader has another entry, or has none | is cut | fails, and is rebuilt |
+//! | the leader has another entry, or has none | is cut | fails, and is cut once it has left the ISR |
 //! | the replica leads | is cut, because an election has accepted that | fails if the entry is not committed |
 
 use std::io;
@@ -102,7 +102,7 @@ impl Mender {
 
     fn mend(&mut self, replica: &mut Replica, leader: Option<NodeId>, round: &mut Round) {
         let mut suppliers = StoreLink(replica.directory()).replica(round.partition).others;
-        let mut is_in_vain = false;
+        let mut hopeless = None;
         for (from, offset, supply) in std::mem::take(&mut self.responses) {
             if !replica.log().holes().contains(&offset) {
                 continue;
@@ -110,8 +110,8 @@ impl Mender {
             match replica.call_log(|log| log.mend(&supply)) {
                 // A long gap is copied from one supplier, until that one fails to respond.
                 Ok(true) => suppliers = vec![from],
-                Ok(false) => is_in_vain |= leader == Some(from),
-                Err(_) => {}
+                Ok(false) if leader == Some(from) => hopeless = Some(offset),
+                Ok(false) | Err(_) => {}
             }
         }
 
@@ -125,7 +125,7 @@ impl Mender {
             backoff: Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY),
         });
         if holes != earlier_holes {
-            is_in_vain &= earlier_holes.is_empty();
+            hopeless = None;
             search.backoff.on_success();
             search.retry_at = round.now;
         }
@@ -152,9 +152,11 @@ impl Mender {
         let blocks_commits = is_lasting
             && replica.leader_isr(None).is_ok()
             && holes.iter().any(|hole| *hole >= replica.high_watermark());
-        if is_prefix && leader.is_some() && (is_in_vain || !holes.contains(&replica.log().end())) {
+        let cannot_grow = hopeless.is_some() || !holes.contains(&replica.log().end());
+        if is_prefix && leader.is_some() && cannot_grow {
             let _ = replica.call_log(SegmentLog::cut_rest);
-        } else if let Some(hole) = first.filter(|_| is_in_vain || blocks_commits) {
+        } else if let Some(hole) = hopeless.or(first.filter(|_| blocks_commits)) {
+            replica.log_mut().hopeless_hole = hopeless;
             let text = format!("no replica supplies its damaged entry at offset {hole}");
             replica.on_log_error(io::Error::new(io::ErrorKind::InvalidData, text));
         }

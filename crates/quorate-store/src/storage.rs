@@ -151,10 +151,15 @@ impl StoreStorage {
         partition: PartitionId,
         directory: &ReplicaDirectory,
     ) -> io::Result<HostedReplica> {
-        let watermark = self.take_watermark(partition, directory)?;
+        let mut watermark = self.take_watermark(partition, directory)?;
         let mut files = self.take_files(partition, directory);
         let closed_end = StoreLink(directory).take_end_at_clean_stop(partition).unwrap_or_default();
-        let closed_end = directory.was_closed_cleanly().then_some(closed_end);
+        let mut closed_end = directory.was_closed_cleanly().then_some(closed_end);
+        if files.has_failed {
+            closed_end = None;
+            watermark.update(|watermark| watermark.trust = LogTrust::Suspect);
+        }
+
         let log = SegmentLog::open(&mut files, watermark, closed_end);
         let log = log.and_then(|mut log| {
             log.use_journal(self.journals[&directory.id()].clone())?;
@@ -322,6 +327,10 @@ impl ReplicaStorage for StoreStorage {
         directory: &ReplicaDirectory,
         reason: RemovalReason,
     ) -> io::Result<()> {
+        // The broker also removes a failed replica, which it then assigns again.
+        let is_repair = reason == RemovalReason::Unknown
+            && !StoreLink(directory).replica(partition).others.is_empty();
+
         let mut files = self.take_files(partition, directory);
         let mut registry = self.replicas.lock();
         let is_here = |hosted: &HostedReplica| hosted.directory == directory.id();
@@ -340,15 +349,15 @@ impl ReplicaStorage for StoreStorage {
                 let _ = catch_damage(replica.log().sync_journaled())?;
             }
 
-            // The broker removes a failed replica that it wants to rebuild.
-            if reason == RemovalReason::Unknown
-                && !StoreLink(directory).replica(partition).others.is_empty()
-            {
-                let kept = replica.log_mut().keep_everything()?;
-                self.put_files(directory, kept);
-                return Ok(());
+            if is_repair {
+                replica.log_mut().cut_hopeless_hole()?;
             }
             files = replica.log().abandon_files();
+        }
+        if is_repair {
+            files.on_log_failed()?;
+            self.put_files(directory, files);
+            return Ok(());
         }
 
         if reason == RemovalReason::Moved {

@@ -23,7 +23,7 @@ pub struct ReplicaStorageConfig {
     pub min_insync_replicas: usize,
     /// `inter.broker.listener.name`; `None` for the broker's first listener.
     pub inter_broker_listener: Option<String>,
-    /// Whether the storage is that of `quorate::store`. The broker then rebuilds failed replicas,
+    /// Whether the storage is that of `quorate::store`. The broker then reopens failed replicas,
     /// and only a topic can lower the minimum ISR to 1.
     pub(crate) hosts_store: bool,
 }

@@ -47,8 +47,9 @@ impl PendingChanges {
         self.removals.push_back(removal);
     }
 
-    /// Queues the removal of a failed replica, whose records are kept.
-    pub(super) fn quarantine(&mut self, id: PartitionId, directory: ReplicaDirectory) {
+    /// Queues the close of a store's failed replica. The store leaves the files of an unknown
+    /// replica in place if the metadata still assigns that replica.
+    pub(super) fn close(&mut self, id: PartitionId, directory: ReplicaDirectory) {
         self.removals.push_back((id, directory, RemovalReason::Unknown));
     }
 

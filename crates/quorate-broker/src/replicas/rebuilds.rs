@@ -1,12 +1,13 @@
-//! Decides when a failed replica of a store is replaced by a new copy, without a restart.
+//! Decides when a failed replica of a store is opened again, as after a crash but without a restart.
+//! The replica then mends its log, and copies what it lacks.
 //!
 //! 1. The broker reports the replica as `LOST`, which removes it from the ISR.
 //! 2. Nothing more happens until another replica leads. The damaged log may be the best copy.
 //! 3. The broker reports the replica as `INCOMPLETE`. That removes it from the ELR, where it would
 //!    stay until the ISR reaches its minimum, which may need this very replica. The report also
 //!    begins a new leader epoch.
-//! 4. The files are quarantined when no election trusts the replica, and its last leader epoch has
-//!    ended. A late fetch of the old log could otherwise add the empty log to the ISR.
+//! 4. The log is opened again when no election trusts the replica, and its last leader epoch has
+//!    ended. A late fetch of the failed log could otherwise add a shorter log to the ISR.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ const MAX_REBUILDS: u32 = 3;
 pub(super) enum RebuildStep {
     Wait,
     ReportIncomplete,
-    Quarantine,
+    Reopen,
 }
 
 #[derive(Debug, Default)]
@@ -55,7 +56,7 @@ impl Rebuilds {
 
         if epoch > failed_in && !partition.is_in_elr(broker) {
             *rebuild = Rebuild { count: rebuild.count + 1, ..Rebuild::default() };
-            return RebuildStep::Quarantine;
+            return RebuildStep::Reopen;
         }
 
         // A controller of Kafka begins no epoch for `INCOMPLETE`, and the replica is then reported

@@ -371,7 +371,7 @@ impl ReplicaTable {
         }
 
         let advice = if self.metadata.config.hosts_store {
-            "it is copied again when another replica leads"
+            "it is opened again and repaired when another replica leads"
         } else {
             "remove the cause and restart the broker; if the partition has no leader, copy its \
              files first, because that start may remove damaged records"
@@ -572,7 +572,7 @@ impl ReplicaTable {
         }
     }
 
-    /// Removes a failed replica of a store once it may begin again with an empty log.
+    /// Closes a failed replica of a store once it may be opened again with a shorter log.
     fn rebuild_if_failed(&mut self, id: PartitionId, partition: &Partition) -> RebuildStep {
         let Some(replica) = self.replicas.get_mut(&id).filter(|replica| {
             self.metadata.config.hosts_store
@@ -582,14 +582,14 @@ impl ReplicaTable {
         };
 
         let step = self.rebuilds.take_step(self.metadata.broker, id, partition);
-        if step == RebuildStep::Quarantine
+        if step == RebuildStep::Reopen
             && let Some(directory) = self.directories.get(replica.directory).cloned()
         {
-            // The quarantine takes the place of the usual removal.
             replica.is_in_storage = false;
             self.remove_replica(id);
+            self.add_replica(id, directory.id(), true);
             directory.on_replica_rebuilt(id);
-            self.pending.quarantine(id, directory);
+            self.pending.close(id, directory);
         }
         step
     }

@@ -131,6 +131,8 @@ pub(crate) struct LogFiles {
     /// The names of the partition's quarantined files.
     pub strays: BTreeSet<String>,
     pub unstored_losses: BTreeSet<LogFile>,
+    /// Whether a log with these files has failed in this process.
+    pub has_failed: bool,
 }
 
 impl LogFiles {
@@ -143,7 +145,16 @@ impl LogFiles {
             existing,
             strays,
             unstored_losses,
+            has_failed: false,
         }
+    }
+
+    /// Learns what a start would know, because the cause of the failure may be a deleted file.
+    pub(crate) fn on_log_failed(&mut self) -> io::Result<()> {
+        self.has_failed = true;
+        let present = self.existing.iter().filter(|file| self.vfs.exists(&self.path(**file)));
+        self.existing = present.copied().collect();
+        self.sync_directory()
     }
 
     pub(crate) fn path(&self, file: LogFile) -> PathBuf {

@@ -7,11 +7,11 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
-use quorate_broker::replicas::{LogPosition, ReplicaLog};
+use quorate_broker::replicas::LogPosition;
 use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_types::WallTime;
 
-use super::{LogFile, LogFiles, SegmentLog};
+use super::{LogFile, SegmentLog};
 use crate::watermarks::Watermark;
 
 impl SegmentLog {
@@ -69,28 +69,6 @@ impl SegmentLog {
             self.files.remove_strays()?;
         }
         self.measure_other_files()
-    }
-
-    /// Keeps all segments, so that the partition's next log begins empty. Returns the files that
-    /// are left, which this log must not use any more.
-    pub(crate) fn keep_everything(&mut self) -> io::Result<LogFiles> {
-        self.abandon_files();
-        self.note_loss(self.start().offset);
-        self.note_kept_files(self.watermark.get().committed.end());
-        self.watermark.update_durably(|watermark| {
-            let Watermark { kept_until, .. } = *watermark;
-            *watermark = Watermark { kept_until, ..Watermark::default() };
-        })?;
-
-        for file in self.files.existing.clone() {
-            match file {
-                LogFile::Segment(_) | LogFile::Checkpoint => self.files.keep(file)?,
-                LogFile::Kept(..) | LogFile::Lost(_) => {}
-                _ => self.files.remove(file)?,
-            }
-        }
-        self.files.sync_directory()?;
-        Ok(self.files.clone())
     }
 
     /// Counts the kept files, and the rest of a log that is only a prefix.

@@ -14,10 +14,11 @@ use std::io;
 use quorate_broker::replicas::{LogEntry, LogPosition, ReplicaLog};
 use quorate_types::Offset;
 
+use super::recovery::Rest;
 use super::scan::Scan;
 use super::{LogFile, MAX_SEGMENT_BYTES, SegmentLog};
 use crate::epochs::Epochs;
-use crate::io_errors::{catch_damage, is_damage};
+use crate::io_errors::{catch_damage, fails_directory, is_damage};
 
 /// Each needs the memory of a history. Further ones are found again when these are mended.
 const MAX_DAMAGED_SEGMENTS: usize = 8;
@@ -78,6 +79,23 @@ impl SegmentLog {
             self.begin_segment(self.tail.history.clone(), self.first_number())?;
         }
         Ok(())
+    }
+
+    /// Cuts a failed log at its hopeless hole, which a start would overlook in a finished segment.
+    /// If that is not possible now, the next log finds the hole again.
+    pub(crate) fn cut_hopeless_hole(&mut self) -> io::Result<()> {
+        let mut scans = self.damaged.take().into_values().flatten();
+        let Some(scan) = scans.find(|scan| Some(scan.end().offset) == self.hopeless_hole) else {
+            return Ok(());
+        };
+
+        self.abandon_files();
+        let cause = format!("no replica has the damaged entry of {}", self.files.partition);
+        let last = self.rest.as_ref().map_or(self.tail.number, |rest| rest.last);
+        self.rest = Some(Rest { cause, last, is_mendable: false });
+        self.finished.retain(|segment| segment.number < scan.number);
+        self.tail = scan;
+        self.cut_rest().or_else(|error| if fails_directory(&error) { Err(error) } else { Ok(()) })
     }
 
     /// Notes damage in a segment for [`find_holes`](Self::find_holes), and makes its error

@@ -91,6 +91,8 @@ pub struct SegmentLog {
     rest: Option<Rest>,
     /// The segments in which a read has met damage, each with the scan that has found its hole.
     damaged: RefCell<BTreeMap<u64, Option<Scan>>>,
+    /// The hole for which the log has failed, because the leader lacks that entry too.
+    pub(crate) hopeless_hole: Option<Offset>,
     sizes: Arc<LogSizes>,
     limits: SegmentLimits,
     cut_count: u64,

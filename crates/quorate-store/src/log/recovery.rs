@@ -48,6 +48,7 @@ impl SegmentLog {
             tail: Scan::default(),
             rest: None,
             damaged: Default::default(),
+            hopeless_hole: None,
             sizes: Default::default(),
             limits: SegmentLimits { bytes: u64::MAX, span: None },
             cut_count: 0,

@@ -67,6 +67,8 @@ struct Written {
     file: Option<Arc<dyn VfsFile>>,
     /// Until then, the file may have unsynced bytes of an earlier process.
     was_opened: bool,
+    /// The length that the file has had instead of `bytes`, if something else has changed it.
+    wrong_length: Option<u64>,
 }
 
 impl UnsyncedFile {
@@ -133,7 +135,14 @@ impl UnsyncedFile {
     /// Writes the queued bytes before `end`. After a temporary error, they stay in the queue.
     pub(super) fn write(&self, end: u64) -> io::Result<()> {
         let written = &mut *self.written.lock();
-        self.write_queue(written, end).map_err(|error| classify(&self.path, error))
+        let result = self.write_queue(written, end).and_then(|()| match written.wrong_length {
+            Some(bytes) => {
+                let problem = format!("something else has changed its length to {bytes} bytes");
+                Err(io::Error::new(io::ErrorKind::InvalidData, problem))
+            }
+            None => Ok(()),
+        });
+        result.map_err(|error| classify(&self.path, error))
     }
 
     fn write_queue(&self, written: &mut Written, end: u64) -> io::Result<()> {
@@ -141,16 +150,18 @@ impl UnsyncedFile {
         if queue.is_abandoned {
             return Err(io::ErrorKind::ResourceBusy.into());
         }
+        let durable_end = queue.durable_end;
         let queued = queue.chunks.iter().take_while(|(position, _)| *position < end);
-        let queued = Vec::from_iter(queued.cloned());
+        let mut queued = Vec::from_iter(queued.cloned());
         drop(queue);
         if queued.is_empty() && written.was_opened {
             return Ok(());
         }
 
-        let file = written.file.clone().map_or_else(|| self.open(written.bytes), Ok)?;
-        written.file = Some(file.clone());
-        written.was_opened = true;
+        // The journal is about to be deleted, so a damaged file gets what a replay would write.
+        let file = written.file.clone().map_or_else(|| self.open(written), Ok)?;
+        queued.retain(|(position, _)| written.wrong_length.is_none() || *position < durable_end);
+
         let window = |position: &u64| position / MAX_WRITE_BYTES as u64;
         for chunks in queued.chunk_by(|(one, _), (next, _)| window(one) == window(next)) {
             let bytes = match chunks {
@@ -171,14 +182,12 @@ impl UnsyncedFile {
         Ok(())
     }
 
-    fn open(&self, expected: u64) -> io::Result<Arc<dyn VfsFile>> {
+    fn open(&self, written: &mut Written) -> io::Result<Arc<dyn VfsFile>> {
         let file = self.vfs.open(&self.path, OpenMode::Write)?;
-        let bytes = file.len()?;
-        if bytes != expected {
-            let problem = format!("it has {bytes} bytes instead of {expected}");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
-        }
-        Ok(file)
+        let length = Some(file.len()?).filter(|length| *length != written.bytes);
+        written.wrong_length = written.wrong_length.or(length);
+        written.was_opened = true;
+        Ok(written.file.insert(file).clone())
     }
 
     /// Lets the file itself hold what the journal has made durable, unless that is not needed.

@@ -346,16 +346,22 @@ fn commits_that_a_forced_election_removes_are_kept_for_a_week() {
 }
 
 #[test]
-fn a_rebuild_keeps_the_old_files_until_it_is_in_sync_or_needs_their_room() {
+fn a_follower_cuts_a_hole_that_its_leader_has_trimmed_and_keeps_the_bytes_while_they_may_help() {
     for needs_room in [false, true] {
         let mut cluster = written(1000);
-        let node = cluster.node(B);
-        let directory = node.directory.clone();
-        node.storage.remove(partition(), &directory, RemovalReason::Unknown).unwrap();
-        cluster.assign(B, &[A]);
-        cluster.advance(1000);
-        assert_eq!((cluster.end(B), cluster.trust(B)), (40, LogTrust::Suspect));
-        assert!(cluster.progress(B).kept_bytes > 4000);
+        let directory = cluster.node(B).directory.clone();
+        for node in [A, C] {
+            let replicas = cluster.node(node).storage.replicas();
+            replicas.with_replica(partition(), |replica| replica.trim(Offset(20)).unwrap());
+        }
+        cluster.damage(B, 9, Fault::Flip);
+        cluster.advance(3000);
+
+        cluster.repair(B);
+        cluster.advance(5000);
+        let progress = cluster.progress(B);
+        assert_eq!((progress.start, progress.end), (cluster.progress(A).start, Offset(40)));
+        assert!(progress.is_suspect && !progress.is_offline && progress.kept_bytes > 4000);
 
         if needs_room {
             let node = cluster.node(B);
@@ -545,4 +551,34 @@ fn a_lasting_hole_in_the_last_segment_hides_no_later_entry_after_a_crash() {
     }
     cluster.elect(&[A, B, C]);
     cluster.commit(A, id(2, 1), "x");
+}
+
+impl Cluster {
+    /// The broker's steps for a failed replica, which then follows node A.
+    pub(super) fn repair(&mut self, node: i32) {
+        assert!(self.progress(node).is_offline);
+        let TestNode { storage, directory, .. } = self.node(node);
+        storage.remove(partition(), directory, RemovalReason::Unknown).unwrap();
+        self.assign(node, &[A]);
+    }
+}
+
+#[test]
+fn failed_followers_keep_their_logs_and_mend_their_leader() {
+    let mut cluster = written(1000);
+    cluster.damage(A, 3, Fault::Flip);
+    for node in [B, C] {
+        let (path, _) = cluster.find(node, 39);
+        let file = cluster.node(node).files.open(&path, OpenMode::Write).unwrap();
+        file.truncate(file.len().unwrap() - 1).unwrap();
+    }
+    cluster.write(A, id(1, 40), text(40));
+
+    [B, C].into_iter().for_each(|node| cluster.repair(node));
+    cluster.advance(5000);
+    for node in [C, B, A] {
+        assert_eq!(cluster.end(node), cluster.end(A));
+        assert_eq!(cluster.read_all(node), Vec::from_iter((0..41).map(text)));
+        assert_eq!(cluster.files_named(node, ".stray"), []);
+    }
 }

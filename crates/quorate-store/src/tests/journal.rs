@@ -142,6 +142,7 @@ fn a_quarantined_log_has_the_entries_of_the_journal() {
     let mut cluster = Cluster::with_journals(&ALL);
     cluster.commit(A, id(1, 1), "last copy");
     let TestNode { storage, directory, .. } = cluster.node(B);
+    StoreLink(directory).set_image(NodeId(B), &MetadataImage::default());
     storage.remove(partition(), directory, RemovalReason::Unknown).unwrap();
     cluster.advance(2500);
     assert_eq!((cluster.journals(B), cluster.disks_with("last copy")), (vec![], ALL.into()));
@@ -336,4 +337,18 @@ fn an_entry_that_a_stale_journal_has_replaced_is_mended() {
     assert_eq!(cluster.entries_after_power_failure(B), ["first"]);
     cluster.advance(500);
     assert_eq!(cluster.entries_after_power_failure(B), ["first", "kept", "last"]);
+}
+
+#[test]
+fn a_segment_that_has_lost_its_end_still_gets_the_entries_of_the_journal() {
+    let mut cluster = Cluster::with_journals(&ALL);
+    cluster.commit(A, id(1, 1), "journaled");
+    let (path, bytes) = cluster.files_named(B, ".segment").remove(0);
+    replace_file(&cluster.node(B).files, &path, &bytes[..bytes.len() - 1]).unwrap();
+    cluster.advance(2500);
+    assert!(cluster.journals(B).is_empty() && cluster.is_in_segment(B, "journaled"));
+
+    cluster.repair(B);
+    cluster.advance(1000);
+    assert_eq!(cluster.files_named(B, ".segment"), cluster.files_named(A, ".segment"));
 }

@@ -276,6 +276,7 @@ fn cut_and_quarantined_bytes_expire_and_are_deleted_with_their_topic() {
 fn a_quarantine_is_listed_also_after_a_restart_until_its_topic_is_deleted() {
     let mut cluster = Cluster::new(&ALL);
     cluster.commit(A, id(1, 1), "last copy");
+    cluster.node(B).replicas = vec![A, C];
     cluster.kill(B);
     let TestNode { storage, directory, .. } = cluster.node(B);
     storage.remove(partition(), directory, RemovalReason::Unknown).unwrap();
