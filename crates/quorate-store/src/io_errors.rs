@@ -7,13 +7,43 @@ use std::path::Path;
 /// `ENFILE` and `EMFILE`, which have no `ErrorKind`.
 const TOO_MANY_OPEN_FILES: [i32; 2] = [23, 24];
 
+/// Why a call has changed nothing, and may succeed later. The broker knows only the common kind
+/// `ResourceBusy`.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct NoDescriptor(String);
+pub(crate) enum Refusal {
+    #[error("{0}")]
+    NoRoom(String),
+    #[error("{0}")]
+    NoDescriptor(String),
+    /// The whole disk cannot read.
+    #[error("{0}")]
+    NoReads(String),
+    #[error("an entry waits for the copy of another replica")]
+    Mending,
+    #[error("its log has been cut or closed")]
+    Abandoned,
+    #[error("an entry is too large, or has several offsets")]
+    InvalidEntry,
+}
+
+impl From<Refusal> for io::Error {
+    fn from(refusal: Refusal) -> io::Error {
+        match refusal {
+            // The log has reported its damage, and the broker logs no error without a text.
+            Refusal::Mending => io::ErrorKind::ResourceBusy.into(),
+            _ => io::Error::new(io::ErrorKind::ResourceBusy, refusal),
+        }
+    }
+}
+
+pub(crate) fn is_refusal(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::ResourceBusy
+}
 
 pub(crate) fn lacks_descriptor(error: &io::Error) -> bool {
+    let refusal = error.get_ref().and_then(|cause| cause.downcast_ref());
     error.raw_os_error().is_some_and(|code| TOO_MANY_OPEN_FILES.contains(&code))
-        || error.get_ref().is_some_and(|cause| cause.is::<NoDescriptor>())
+        || matches!(refusal, Some(Refusal::NoDescriptor(_)))
 }
 
 /// Whether the error says that a log's bytes are wrong, missing or unreadable.
@@ -23,22 +53,18 @@ pub(crate) fn is_damage(error: &io::Error) -> bool {
 
 /// Whether the error is neither damage in one log nor temporary, and so concerns the whole disk.
 pub(crate) fn fails_directory(error: &io::Error) -> bool {
-    !is_damage(error) && error.kind() != io::ErrorKind::ResourceBusy
+    !is_damage(error) && !is_refusal(error)
 }
 
 /// Also names the file.
 pub(crate) fn classify(path: &Path, error: io::Error) -> io::Error {
     let text = format!("{}: {error}", path.display());
-    if lacks_descriptor(&error) {
-        return io::Error::new(io::ErrorKind::ResourceBusy, NoDescriptor(text));
+    match error.kind() {
+        _ if lacks_descriptor(&error) => Refusal::NoDescriptor(text).into(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Refusal::NoRoom(text).into(),
+        io::ErrorKind::NotFound => io::Error::new(io::ErrorKind::InvalidData, text),
+        kind => io::Error::new(kind, text),
     }
-
-    let kind = match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => io::ErrorKind::ResourceBusy,
-        io::ErrorKind::NotFound => io::ErrorKind::InvalidData,
-        kind => kind,
-    };
-    io::Error::new(kind, text)
 }
 
 /// Separates damage, as the inner error, from the errors of the disk and of the process.

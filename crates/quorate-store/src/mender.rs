@@ -83,7 +83,7 @@ impl Mender {
         let is_due = log.is_damaged()
             && (retry_at.is_none_or(|at| at <= round.now)
                 || !self.responses.is_empty()
-                || log.has_unsearched_damage());
+                || log.holes.needs_search());
         if (is_due || !self.requests.is_empty()) && !round.is_in_job() {
             return round.request_job();
         }
@@ -156,7 +156,7 @@ impl Mender {
         if is_prefix && leader.is_some() && cannot_grow {
             let _ = replica.call_log(SegmentLog::cut_rest);
         } else if let Some(hole) = hopeless.or(first.filter(|_| blocks_commits)) {
-            replica.log_mut().hopeless_hole = hopeless;
+            replica.log_mut().holes.hopeless = hopeless;
             let text = format!("no replica supplies its damaged entry at offset {hole}");
             replica.on_log_error(io::Error::new(io::ErrorKind::InvalidData, text));
         }

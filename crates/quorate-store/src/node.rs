@@ -7,7 +7,6 @@
 //! scrub are jobs too.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::io;
 use std::time::Duration;
 
 use quorate_broker::__private::store::{AgreedClock, StoreLink, StoreWork, WatchedWork};
@@ -18,6 +17,7 @@ use crate::callers::{Callers, StoreCaller};
 use crate::copies::CopyQueue;
 use crate::follower::SMALL_RESPONSE_BYTES;
 use crate::hosted::HostedReplicas;
+use crate::io_errors::is_refusal;
 use crate::jobs::{
     Job, JobQueue, JobResult, MAX_FLUSHES_PER_TOPIC, MAX_JOBS_PER_TOPIC, StoreJob, StoreJobResult,
 };
@@ -248,9 +248,7 @@ impl StoreNode {
                 self.flush_jobs.on_done(flush.partition.topic);
                 match result {
                     Ok(()) => {}
-                    Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
-                        self.syncs.retry(now, flush)
-                    }
+                    Err(error) if is_refusal(&error) => self.syncs.retry(now, flush),
                     Err(error) => self.schedule(flush.partition).inputs.push(Input::Failed(error)),
                 }
                 return;

@@ -151,7 +151,7 @@ impl StoreReplica {
     /// before it. Those entries are of no use without an earlier checkpoint.
     fn skip_to_checkpoint(&mut self) {
         let log = self.replica.log();
-        if self.state.is_some() && !log.is_complete() && log.stored_checkpoint().is_some() {
+        if self.state.is_some() && !log.is_complete() && log.checkpoint.get().is_some() {
             self.replica.skip_entries(SegmentLog::skip_to_checkpoint);
         }
     }
@@ -164,13 +164,13 @@ impl StoreReplica {
             && StoreLink(&assigned.directory).replica(assigned.partition).eligible_in
                 == Some(assigned.leader_epoch)
         {
-            log.set_eligible_in(assigned.leader_epoch);
+            log.watermark.update(|watermark| watermark.eligible_in = Some(assigned.leader_epoch));
         }
 
         if is_in_isr(assigned) && !self.replica.is_offline() {
             // The election has accepted this log as it is, and a leader cannot wait with the cut.
             match self.replica.call_log(|log| log.cut_rest().map_err(io::Error::other)) {
-                Ok(()) => self.replica.log_mut().set_trust(LogTrust::Intact),
+                Ok(()) => self.replica.log_mut().watermark.set_trust(LogTrust::Intact),
                 Err(_) => debug_assert!(self.replica.is_offline()),
             }
         }
@@ -193,7 +193,7 @@ impl StoreReplica {
         // Deleted files leave an empty log, which must not pass for the loss of one batch.
         let is_empty = self.replica.log().end() == Offset::ZERO;
         LogDescription {
-            eligible_in: self.replica.log().eligible_in(),
+            eligible_in: self.replica.log().watermark.get().eligible_in,
             committed_end: self.replica.log().lost_until(),
             trust: Some(self.replica.log().trust()),
             is_durable: !self.replica.log().trust().is_suspect(),
@@ -239,7 +239,7 @@ impl StoreReplica {
             return inputs.into_iter().for_each(|input| input.refuse(round));
         }
 
-        let segments = self.replica.log().segment_numbers();
+        let segments = self.replica.log().segments.numbers();
         self.take_next_role(round);
         for input in inputs {
             self.handle(input, round);
@@ -281,13 +281,13 @@ impl StoreReplica {
         self.store_watermark();
 
         let log = self.replica.log();
-        round.has_changed_segments = log.segment_numbers() != segments;
+        round.has_changed_segments = log.segments.numbers() != segments;
         round.has_unsynced = self.is_syncing;
 
         // The next round responds to those who wait, or looks at the damage that a read has met.
         if self.replica.is_offline() {
             round.request_job();
-        } else if self.replica.log().has_unsearched_damage() {
+        } else if self.replica.log().holes.needs_search() {
             round.wake_at(round.now + POLL_INTERVAL);
         }
     }
@@ -367,7 +367,7 @@ impl StoreReplica {
         let mut read = (position.until, 0);
         if !matches!(self.role, Role::Stopped) {
             if position.from == Offset::ZERO
-                && let Ok(bytes @ 1..) = self.replica.call_log(SegmentLog::scrub_checkpoint)
+                && let Ok(bytes @ 1..) = self.replica.call_log(|log| log.checkpoint.scrub())
             {
                 return bytes;
             }
@@ -381,7 +381,7 @@ impl StoreReplica {
     fn store_watermark(&mut self) {
         let high_watermark = self.replica.high_watermark();
         if self.replica.is_damaged() {
-            self.replica.log_mut().set_trust(LogTrust::Suspect);
+            self.replica.log_mut().watermark.set_trust(LogTrust::Suspect);
         } else if !self.replica.is_offline() {
             self.replica.log_mut().store_high_watermark(high_watermark);
         }

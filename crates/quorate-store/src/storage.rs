@@ -18,7 +18,7 @@ use quorate_storage::vfs::{DirEntry, OpenMode, Vfs};
 use quorate_types::{DirectoryId, DiskSpace};
 
 use crate::hosted::{HostedReplica, HostedReplicas};
-use crate::io_errors::catch_damage;
+use crate::io_errors::{catch_damage, fails_directory};
 use crate::log::{Journal, LogFile, LogFiles, SegmentLog, parse_journal_name, parse_stray};
 use crate::replica::StoreReplica;
 use crate::round::Round;
@@ -157,7 +157,7 @@ impl StoreStorage {
         let mut closed_end = directory.was_closed_cleanly().then_some(closed_end);
         if files.has_failed {
             closed_end = None;
-            watermark.update(|watermark| watermark.trust = LogTrust::Suspect);
+            watermark.set_trust(LogTrust::Suspect);
         }
 
         let log = SegmentLog::open(&mut files, watermark, closed_end);
@@ -167,7 +167,7 @@ impl StoreStorage {
         });
         let log = log.inspect_err(|error| {
             self.put_files(directory, files);
-            if !matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::ResourceBusy) {
+            if fails_directory(error) {
                 directory.fail(error);
             }
         })?;

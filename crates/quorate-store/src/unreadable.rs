@@ -13,7 +13,7 @@ use std::path::Path;
 
 use quorate_storage::vfs::{OpenMode, Vfs, read_full};
 
-use crate::io_errors::classify;
+use crate::io_errors::{Refusal, classify};
 
 const BLOCK_BYTES: u64 = 4096;
 const RETRIES: usize = 2;
@@ -74,7 +74,7 @@ pub(crate) fn check_disk_reads(vfs: &dyn Vfs, path: &Path) -> io::Result<()> {
              disk and try again",
             path.display()
         );
-        io::Error::new(io::ErrorKind::ResourceBusy, text)
+        Refusal::NoReads(text).into()
     })
 }
 

@@ -21,20 +21,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::{Buf, BufMut, Bytes};
-use quorate_broker::replicas::{LogPosition, ReplicaLog};
+use quorate_broker::replicas::LogPosition;
 use quorate_storage::vfs::{OpenMode, VfsFile, read_full};
-use quorate_types::Offset;
 
-use super::{LogFile, LogFiles, LogSizes, SegmentLog};
+use super::{LogFile, LogFiles, LogSizes};
 use crate::codec::{GetField, PutField};
-use crate::epochs::Epochs;
 use crate::history::LogHistory;
-use crate::io_errors::{catch_damage, classify, is_damage};
+use crate::io_errors::classify;
 
 const FORMAT_VERSION: u16 = 1;
 const PREFIX_BYTES: usize = 14;
 const BLOCK_BYTES: usize = 64 << 10;
-const STORED_BLOCK_BYTES: u64 = BLOCK_BYTES as u64 + 4;
+pub(super) const STORED_BLOCK_BYTES: u64 = BLOCK_BYTES as u64 + 4;
 
 /// The blocks that one read, one step of the scrub and one piece of a transfer have.
 const BLOCKS_PER_PIECE: u64 = 16;
@@ -55,8 +53,8 @@ pub(crate) struct Checkpoint {
 /// What a job needs to use the checkpoints of a log without a lock.
 #[derive(Debug, Clone)]
 pub(crate) struct CheckpointFiles {
-    files: LogFiles,
-    sizes: Arc<LogSizes>,
+    pub(super) files: LogFiles,
+    pub(super) sizes: Arc<LogSizes>,
 }
 
 impl CheckpointFiles {
@@ -81,13 +79,13 @@ impl CheckpointFiles {
 #[derive(Debug)]
 pub(crate) struct CheckpointFile {
     file: Arc<dyn VfsFile>,
-    path: PathBuf,
+    pub(super) path: PathBuf,
     seed: u32,
 }
 
 impl CheckpointFile {
     /// Verifies and returns a few stored blocks, from the one that begins at `position`.
-    fn read_piece(&self, position: u64) -> io::Result<Bytes> {
+    pub(super) fn read_piece(&self, position: u64) -> io::Result<Bytes> {
         let damage =
             |problem: &str| self.damage(&format!("a block from byte {position} {problem}"));
         let seed_bytes = position.min(4);
@@ -130,6 +128,10 @@ impl CheckpointFile {
         }
         let position = prefix.get_position().map_err(|_| self.damage("its position is invalid"))?;
         Ok((position, reader))
+    }
+
+    pub(super) fn read_position(&self) -> io::Result<LogPosition> {
+        Ok(self.begin(&|| Ok(()))?.0)
     }
 
     /// Returns the history and the replies, and a reader for the state's own bytes.
@@ -298,152 +300,5 @@ impl Write for BlockWriter<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
-    }
-}
-
-impl SegmentLog {
-    pub(crate) fn checkpoint_files(&self) -> CheckpointFiles {
-        let LogFiles { vfs, directory, partition, .. } = &self.files;
-        let files = LogFiles::new(vfs.clone(), directory, *partition);
-        CheckpointFiles { files, sizes: self.sizes.clone() }
-    }
-
-    /// The checkpoint that is not known to be damaged, whether or not it fits the log.
-    pub(crate) fn stored_checkpoint(&self) -> Option<Checkpoint> {
-        self.checkpoint
-    }
-
-    /// The checkpoint, if the log has all entries after it.
-    pub(crate) fn usable_checkpoint(&self) -> Option<Checkpoint> {
-        self.checkpoint.filter(|checkpoint| self.continues(checkpoint.position))
-    }
-
-    /// Whether the log has all entries after a position.
-    pub(crate) fn continues(&self, position: LogPosition) -> bool {
-        position.offset >= self.start().offset && self.tail.history.epochs.contains(position)
-    }
-
-    /// Whether a state can be built from the files of this replica.
-    pub(crate) fn is_complete(&self) -> bool {
-        self.start().offset == Offset::ZERO || self.usable_checkpoint().is_some()
-    }
-
-    /// Reads the position of the checkpoint, if there is a file.
-    pub(crate) fn load_checkpoint(&mut self) -> io::Result<()> {
-        if !self.files.existing.contains(&LogFile::Checkpoint) {
-            return Ok(());
-        }
-        let bytes = self.files.size(LogFile::Checkpoint)?;
-        self.sizes.checkpoint.store(bytes, Ordering::Relaxed);
-
-        let file = self.checkpoint_files().open();
-        match catch_damage(file.and_then(|file| Ok(file.begin(&|| Ok(()))?.0)))? {
-            Ok(position) => self.checkpoint = Some(Checkpoint { position, bytes }),
-            Err(damage) => self.on_damaged_checkpoint(&damage),
-        }
-        Ok(())
-    }
-
-    /// Like [`load_checkpoint`](Self::load_checkpoint), for a file whose name may not be durable.
-    pub(crate) fn reload_checkpoint(&mut self) -> io::Result<()> {
-        self.files.sync_directory()?;
-        self.load_checkpoint()
-    }
-
-    /// The file stays until another checkpoint replaces it.
-    pub(crate) fn on_damaged_checkpoint(&mut self, damage: &io::Error) {
-        tracing::warn!("{damage}; the checkpoint is written or copied again");
-        self.checkpoint = None;
-    }
-
-    /// Makes a synced and verified draft the checkpoint. Returns the replaced file, whose blocks
-    /// are freed when it is dropped.
-    pub(crate) fn install_checkpoint(
-        &mut self,
-        draft: &Draft,
-        epochs: &Epochs,
-    ) -> io::Result<Option<CheckpointFile>> {
-        // A crash must not leave the log shorter than its checkpoint.
-        self.sync()?;
-        self.keep_checkpoint_outside(epochs)?;
-
-        let replaced = self.checkpoint_files().open().ok();
-        let renamed =
-            self.files.vfs.rename(&draft.file.path, &self.files.path(LogFile::Checkpoint));
-        renamed.map_err(|error| classify(&draft.file.path, error))?;
-        self.files.existing.insert(LogFile::Checkpoint);
-        self.sizes.checkpoint.store(draft.bytes, Ordering::Relaxed);
-
-        // No trim may rely on the new file before its name is durable.
-        self.checkpoint = None;
-        self.files.sync_directory()?;
-        self.checkpoint = Some(Checkpoint { position: epochs.end(), bytes: draft.bytes });
-        Ok(replaced)
-    }
-
-    /// A checkpoint with entries that are lost is [kept](super::kept) like those entries.
-    fn keep_checkpoint_outside(&mut self, epochs: &Epochs) -> io::Result<()> {
-        if self.checkpoint.is_none_or(|old| epochs.contains(old.position)) {
-            return Ok(());
-        }
-        self.note_kept_files(LogPosition::default());
-        self.files.keep(LogFile::Checkpoint)?;
-        self.checkpoint = None;
-        self.measure_other_files()
-    }
-
-    pub(crate) fn remove_checkpoint(&mut self) -> io::Result<()> {
-        self.keep_checkpoint_outside(&self.tail.history.epochs.clone())?;
-        self.files.remove(LogFile::Checkpoint)?;
-        self.checkpoint = None;
-        self.sizes.checkpoint.store(0, Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// Continues the log at its checkpoint, if that has a later epoch, or more of the same epoch.
-    pub(crate) fn skip_to_checkpoint(&mut self) -> io::Result<()> {
-        let file = self.checkpoint_files().open();
-        let Ok(history) = catch_damage(file.and_then(|file| Ok(file.read(&|| Ok(()))?.0)))? else {
-            return Ok(());
-        };
-        let position = history.end();
-        let end = self.tail.history.end();
-        if (position.last_epoch, position.offset) > (end.last_epoch, end.offset) {
-            self.set_next_history(history);
-            self.reset(position)?;
-        }
-        Ok(())
-    }
-
-    /// The stored blocks of the checkpoint from a position on. They are empty unless a block begins
-    /// there, and if they are damaged.
-    pub(crate) fn read_checkpoint_piece(&mut self, position: u64) -> io::Result<Bytes> {
-        let length = self.checkpoint.map_or(0, |checkpoint| checkpoint.bytes);
-        if position >= length || !position.is_multiple_of(STORED_BLOCK_BYTES) {
-            return Ok(Bytes::new());
-        }
-        match self.checkpoint_files().open().and_then(|file| file.read_piece(position)) {
-            Err(error) if is_damage(&error) => {
-                self.on_damaged_checkpoint(&error);
-                Ok(Bytes::new())
-            }
-            result => result,
-        }
-    }
-
-    /// Reads the next piece of the checkpoint, and returns its bytes, or 0 after the last one.
-    pub(crate) fn scrub_checkpoint(&mut self) -> io::Result<usize> {
-        let Some(current) = self.checkpoint else {
-            return Ok(0);
-        };
-
-        self.files.drop_cache(LogFile::Checkpoint);
-
-        // A new checkpoint has just been read back, and the scrub would otherwise never end.
-        let (scrubbed, position) = self.checkpoint_scrub.take().unwrap_or((current, 0));
-        let bytes =
-            if scrubbed == current { self.read_checkpoint_piece(position)?.len() } else { 0 };
-        self.checkpoint_scrub = (bytes > 0).then_some((current, position + bytes as u64));
-        Ok(bytes)
     }
 }

@@ -481,7 +481,7 @@ impl LogFiles {
         self.sync_directory()
     }
 
-    pub(super) fn sync_directory(&self) -> io::Result<()> {
+    pub(crate) fn sync_directory(&self) -> io::Result<()> {
         sync_directory(&*self.vfs, &self.directory)
     }
 

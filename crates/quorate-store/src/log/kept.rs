@@ -57,7 +57,7 @@ impl SegmentLog {
         let Watermark { kept_until, trust, .. } = *self.watermark.get();
         let is_replaced = kept_until != LogPosition::default()
             && trust == LogTrust::Intact
-            && self.tail.history.epochs.contains(kept_until);
+            && self.history().epochs.contains(kept_until);
         let is_needless =
             is_replaced || is_old || self.sizes.must_free_room.load(Ordering::Relaxed);
         is_needless && self.has_kept_files()
@@ -77,7 +77,7 @@ impl SegmentLog {
         let mut counted = 0;
         if self.rest.is_some() {
             files.extend(self.files.segment_numbers().into_iter().map(LogFile::Segment));
-            counted = self.total_bytes();
+            counted = self.sizes.segment_bytes();
         }
 
         let bytes: u64 =

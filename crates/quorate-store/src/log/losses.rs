@@ -38,7 +38,7 @@ impl LogFiles {
 impl SegmentLog {
     /// Precedes the fall of the watermark, if the log gives up its entries from an offset on.
     pub(super) fn note_loss(&mut self, from: Offset) {
-        let LogPosition { offset: end, last_epoch } = self.watermark.get().committed.end();
+        let LogPosition { offset: end, last_epoch } = self.watermark.end();
         if let Some(last_epoch) = last_epoch.filter(|_| from < end) {
             self.files.unstored_losses.insert(LogFile::Lost(Loss { from, end, last_epoch }));
             self.files.store_losses();

@@ -16,12 +16,10 @@ use quorate_types::Offset;
 
 use super::recovery::Rest;
 use super::scan::Scan;
+use super::segments::stored_end;
 use super::{LogFile, MAX_SEGMENT_BYTES, SegmentLog};
 use crate::epochs::Epochs;
-use crate::io_errors::{catch_damage, fails_directory, is_damage};
-
-/// Each needs the memory of a history. Further ones are found again when these are mended.
-const MAX_DAMAGED_SEGMENTS: usize = 8;
+use crate::io_errors::{catch_damage, fails_directory};
 
 /// The entries that one replica supplies to another.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -53,11 +51,7 @@ impl Supply {
 impl SegmentLog {
     /// Whether the log has a hole, or a segment that must be searched for one.
     pub(crate) fn is_damaged(&self) -> bool {
-        self.rest.is_some() || !self.damaged.borrow().is_empty()
-    }
-
-    pub(crate) fn has_unsearched_damage(&self) -> bool {
-        self.damaged.borrow().values().any(Option::is_none)
+        self.rest.is_some() || !self.holes.segments.borrow().is_empty()
     }
 
     /// Why the log is only a prefix, if it is.
@@ -67,16 +61,16 @@ impl SegmentLog {
 
     /// The offsets of the entries that other replicas should supply.
     pub(crate) fn holes(&self) -> Vec<Offset> {
-        let damaged = self.damaged.borrow();
+        let damaged = self.holes.segments.borrow();
         let at_end = self.rest.as_ref().filter(|rest| rest.is_mendable).map(|_| self.end());
         damaged.values().flatten().map(|scan| scan.end().offset).chain(at_end).collect()
     }
 
     /// A start reads the last segment only up to a hole, and skips the earlier segments.
     pub(crate) fn end_damaged_segment(&mut self) -> io::Result<()> {
-        let tail = self.tail.start.offset..self.end();
+        let tail = self.segments.tail.start.offset..self.end();
         if self.rest.is_none() && self.holes().iter().any(|hole| tail.contains(hole)) {
-            self.begin_segment(self.tail.history.clone(), self.first_number())?;
+            self.begin_segment(self.history().clone(), self.segments.first().number)?;
         }
         Ok(())
     }
@@ -84,32 +78,17 @@ impl SegmentLog {
     /// Cuts a failed log at its hopeless hole, which a start would overlook in a finished segment.
     /// If that is not possible now, the next log finds the hole again.
     pub(crate) fn cut_hopeless_hole(&mut self) -> io::Result<()> {
-        let mut scans = self.damaged.take().into_values().flatten();
-        let Some(scan) = scans.find(|scan| Some(scan.end().offset) == self.hopeless_hole) else {
+        let mut scans = self.holes.segments.take().into_values().flatten();
+        let Some(scan) = scans.find(|scan| Some(scan.end().offset) == self.holes.hopeless) else {
             return Ok(());
         };
 
         self.abandon_files();
         let cause = format!("no replica has the damaged entry of {}", self.files.partition);
-        let last = self.rest.as_ref().map_or(self.tail.number, |rest| rest.last);
+        let last = self.rest.as_ref().map_or(self.segments.tail.number, |rest| rest.last);
         self.rest = Some(Rest { cause, last, is_mendable: false });
-        self.finished.retain(|segment| segment.number < scan.number);
-        self.tail = scan;
+        self.segments.end_with(scan);
         self.cut_rest().or_else(|error| if fails_directory(&error) { Err(error) } else { Ok(()) })
-    }
-
-    /// Notes damage in a segment for [`find_holes`](Self::find_holes), and makes its error
-    /// temporary.
-    pub(super) fn note_damage(&self, number: u64, error: io::Error) -> io::Error {
-        if !is_damage(&error) {
-            return error;
-        }
-        let mut damaged = self.damaged.borrow_mut();
-        if damaged.len() < MAX_DAMAGED_SEGMENTS && !damaged.contains_key(&number) {
-            tracing::warn!("{error}; the log is mended from the other replicas");
-            damaged.insert(number, None);
-        }
-        io::ErrorKind::ResourceBusy.into()
     }
 
     /// Reads each damaged segment on up to its next hole. Headers are mended on the way.
@@ -117,18 +96,18 @@ impl SegmentLog {
         // A mended header may move the last segment to a new file.
         self.sync()?;
         if self.rest.is_some() {
-            self.load(Some(self.tail.clone()))?;
+            self.load(Some(self.segments.tail.clone()))?;
         } else {
-            self.files.mirror_first_header(self.first_number())?;
+            self.files.mirror_first_header(self.segments.first().number)?;
         }
 
-        for number in Vec::from_iter(self.damaged.get_mut().keys().copied()) {
-            let scan = self.damaged.get_mut().insert(number, None).flatten();
+        for number in Vec::from_iter(self.holes.segments.get_mut().keys().copied()) {
+            let scan = self.holes.segments.get_mut().insert(number, None).flatten();
             if let Some(scan) = self.find_hole(number, scan)? {
-                self.damaged.get_mut().insert(number, Some(scan));
+                self.holes.segments.get_mut().insert(number, Some(scan));
             } else {
                 tracing::info!("{} is whole", self.files.path(LogFile::Segment(number)).display());
-                self.damaged.get_mut().remove(&number);
+                self.holes.segments.get_mut().remove(&number);
             }
         }
         Ok(())
@@ -140,7 +119,7 @@ impl SegmentLog {
         if catch_damage(Scan::new(&self.files, number))?.is_ok() {
             return Ok(());
         }
-        if number == self.tail.number {
+        if number == self.segments.tail.number {
             self.sync()?;
         }
 
@@ -149,14 +128,14 @@ impl SegmentLog {
     }
 
     fn find_hole(&mut self, number: u64, scan: Option<Scan>) -> io::Result<Option<Scan>> {
-        let begin = || Scan::at_or_before(&self.files, self.first_number(), number);
+        let begin = || Scan::at_or_before(&self.files, self.segments.first().number, number);
         let mut scan = scan.map_or_else(begin, Ok)?;
         while scan.number <= number {
-            let end = self.end_of_segment(scan.number);
+            let end = self.segments.end_of(scan.number);
             if scan.read_until(&mut self.files, Some(end))?.is_some() {
                 return Ok(Some(scan));
             }
-            if scan.number == self.tail.number {
+            if scan.number == self.segments.tail.number {
                 break;
             }
             scan = scan.next_segment(&mut self.files)?;
@@ -170,10 +149,10 @@ impl SegmentLog {
         self.sync()?;
 
         let mut has_mended = false;
-        let scans = Vec::from_iter(self.damaged.get_mut().values().flatten().cloned());
+        let scans = Vec::from_iter(self.holes.segments.get_mut().values().flatten().cloned());
         for mut scan in scans {
-            let end = self.end_of_segment(scan.number);
-            let entries = supply.matching(&scan, &self.tail.history.epochs, end);
+            let end = self.segments.end_of(scan.number);
+            let entries = supply.matching(&scan, &self.history().epochs, end);
             if !entries.is_empty() {
                 scan.write(&mut self.files, entries)?;
                 has_mended = true;
@@ -181,14 +160,15 @@ impl SegmentLog {
         }
 
         // Once all files of a long log are lost, nothing shows where its segments have ended.
-        let has_room = self.tail.bytes < 2 * MAX_SEGMENT_BYTES;
+        let has_room = self.segments.tail.bytes < 2 * MAX_SEGMENT_BYTES;
         if let Some(rest) = self.rest.as_ref().filter(|rest| rest.is_mendable && has_room) {
-            let end = self.stored_end_of_segment(self.tail.number, rest.last)?;
+            let end = stored_end(&self.files, self.segments.tail.number, rest.last)?;
             let committed = &self.watermark.get().committed;
-            let entries = supply.matching(&self.tail, committed, end.unwrap_or(Offset(i64::MAX)));
+            let entries =
+                supply.matching(&self.segments.tail, committed, end.unwrap_or(Offset(i64::MAX)));
             if !entries.is_empty() {
                 self.remove_summary()?;
-                self.tail.write(&mut self.files, entries)?;
+                self.segments.tail.write(&mut self.files, entries)?;
                 has_mended = true;
             }
         }
@@ -220,7 +200,7 @@ impl SegmentLog {
         let mut from = from.max(self.start().offset);
         let mut bytes = 0;
         while !self.has_in_memory(from) && bytes < max_bytes {
-            let segment = self.segment_of(from);
+            let segment = self.segments.containing(from);
             let mut entries = Vec::new();
             self.files.drop_cache(LogFile::Segment(segment.number));
             let mut result = self.read_segment(segment, from, max_bytes - bytes, &mut entries);
@@ -232,8 +212,8 @@ impl SegmentLog {
             from = entries.last().map_or(from, |last| last.end);
             if let Err(damage) = catch_damage(result)? {
                 // The search for the hole reads the rest of this segment.
-                self.note_damage(segment.number, damage);
-                return Ok((self.end_of_segment(segment.number), bytes));
+                self.holes.note(segment.number, damage);
+                return Ok((self.segments.end_of(segment.number), bytes));
             }
         }
         Ok((if self.has_in_memory(from) { self.end() } else { from }, bytes))

@@ -11,12 +11,13 @@
 //! 6. The [watermark](crate::watermarks) is durably lowered before any entry below it is cut.
 //!
 //! A file is open only during a read, or while it has unsynced bytes. [`recovery`] opens a log,
-//! [`mending`] repairs it, and [`trimming`] chooses its segments. A [`checkpoint`] may lie beside
-//! it.
-//! The [`journal`] may stand in for the last bytes of a segment.
+//! [`mending`] fills its [`holes`], and [`trimming`] chooses its [`segments`]. A [`checkpoint`] may
+//! lie beside it. The [`journal`] may stand in for the last bytes of a segment.
 
 mod checkpoint;
+mod checkpoint_slot;
 mod files;
+mod holes;
 mod journal;
 mod kept;
 mod losses;
@@ -24,11 +25,12 @@ mod mending;
 mod records;
 mod recovery;
 mod scan;
+mod segments;
 mod sync;
 mod trimming;
 
-use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::cell::Cell;
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -39,18 +41,21 @@ use quorate_storage::vfs::OpenMode;
 use quorate_types::{LeaderEpoch, Offset};
 
 pub(crate) use self::checkpoint::{Checkpoint, CheckpointFile, CheckpointFiles, Draft};
+use self::checkpoint_slot::CheckpointSlot;
 pub use self::files::is_log_file;
 pub(crate) use self::files::{LogFile, LogFiles, parse_stray};
+use self::holes::Holes;
 pub(crate) use self::journal::{Appended, Journal, JournalFile, parse_journal_name};
 pub(crate) use self::mending::Supply;
 use self::records::{ENTRY_OVERHEAD, INDEX_INTERVAL, RecordReader, SegmentHeader, SegmentIndex};
 use self::recovery::Rest;
 use self::scan::{Scan, Segment};
+use self::segments::Segments;
 use self::sync::UnsyncedFile;
 pub(crate) use self::sync::{FinishedSync, LogSync};
 pub(crate) use self::trimming::SegmentLimits;
 use crate::history::LogHistory;
-use crate::io_errors::{catch_damage, fails_directory, lacks_descriptor};
+use crate::io_errors::{Refusal, catch_damage, fails_directory, lacks_descriptor};
 use crate::requests::{MAX_ENTRY_BYTES, StoreError};
 use crate::watermarks::{MAX_EPOCHS, WatermarkSlot};
 use crate::writers::time_of_write;
@@ -79,26 +84,24 @@ pub(crate) struct LogSizes {
     pub must_free_room: AtomicBool,
 }
 
+impl LogSizes {
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        self.segments.load(Ordering::Relaxed)
+    }
+}
+
 /// The log of one replica of a store. Each entry has one offset.
 #[derive(Debug)]
 pub struct SegmentLog {
-    files: LogFiles,
-    watermark: WatermarkSlot,
-    /// The segments before the last one, oldest first.
-    finished: VecDeque<Segment>,
-    /// The last segment, to which the log appends.
-    tail: Scan,
+    pub(crate) files: LogFiles,
+    pub(crate) watermark: WatermarkSlot,
+    pub(crate) segments: Segments,
     rest: Option<Rest>,
-    /// The segments in which a read has met damage, each with the scan that has found its hole.
-    damaged: RefCell<BTreeMap<u64, Option<Scan>>>,
-    /// The hole for which the log has failed, because the leader lacks that entry too.
-    pub(crate) hopeless_hole: Option<Offset>,
+    pub(crate) holes: Holes,
     sizes: Arc<LogSizes>,
     limits: SegmentLimits,
     cut_count: u64,
-    checkpoint: Option<Checkpoint>,
-    /// The checkpoint that the scrub reads, and the position of its next piece.
-    checkpoint_scrub: Option<(Checkpoint, u64)>,
+    pub(crate) checkpoint: CheckpointSlot,
     /// Whether the last read, append or sync has failed because the process lacks a descriptor.
     lacks_descriptor: Cell<bool>,
 
@@ -126,7 +129,7 @@ impl SegmentLog {
     }
 
     pub(crate) fn history(&self) -> &LogHistory {
-        &self.tail.history
+        &self.segments.tail.history
     }
 
     /// The bytes of all appends of this process, whatever has been trimmed since.
@@ -164,29 +167,13 @@ impl SegmentLog {
 
     /// The watermark, if the readable entries end before it.
     pub(crate) fn lost_until(&self) -> Option<Offset> {
-        Some(self.watermark.get().committed.end().offset).filter(|end| *end > self.end())
-    }
-
-    pub(crate) fn set_trust(&mut self, trust: LogTrust) {
-        self.watermark.update(|watermark| watermark.trust = trust);
-    }
-
-    pub(crate) fn eligible_in(&self) -> Option<LeaderEpoch> {
-        self.watermark.get().eligible_in
-    }
-
-    pub(crate) fn set_eligible_in(&mut self, epoch: LeaderEpoch) {
-        self.watermark.update(|watermark| watermark.eligible_in = Some(epoch));
-    }
-
-    fn is_suspect(&self) -> bool {
-        self.watermark.get().trust.is_suspect()
+        Some(self.watermark.end().offset).filter(|end| *end > self.end())
     }
 
     /// The end of the readable entries that the watermark shows to be committed.
     pub(crate) fn stored_high_watermark(&self) -> Offset {
         let committed = &self.watermark.get().committed;
-        match committed.agrees_with(&self.tail.history.epochs) {
+        match committed.agrees_with(&self.history().epochs) {
             Some(true) => committed.end().offset.min(self.end()),
             Some(false) | None => Offset::ZERO,
         }
@@ -196,14 +183,14 @@ impl SegmentLog {
     pub(crate) fn store_high_watermark(&mut self, high_watermark: Offset) {
         let end = high_watermark.min(self.synced_end);
         self.forget_entries_before(end);
-        let first_segment = self.first_number();
+        let first_segment = self.segments.first().number;
         let stored = self.watermark.get();
         let has_grown = end > stored.committed.end().offset;
         if self.rest.is_none() && (has_grown || first_segment != stored.first_segment) {
             self.watermark.update(|watermark| {
                 watermark.first_segment = first_segment;
                 if has_grown {
-                    watermark.committed = self.tail.history.epochs.up_to(end, MAX_EPOCHS);
+                    watermark.committed = self.segments.tail.history.epochs.up_to(end, MAX_EPOCHS);
                 }
             });
         }
@@ -222,10 +209,6 @@ impl SegmentLog {
         Some(self.recent.front()?.offset.max(self.synced_end)).filter(|from| *from < self.end())
     }
 
-    pub(crate) fn segment_numbers(&self) -> (u64, u64) {
-        (self.first_number(), self.tail.number)
-    }
-
     /// Whether a read from this offset needs no file.
     pub(crate) fn has_in_memory(&self, from: Offset) -> bool {
         from >= self.recent.front().map_or(self.end(), |first| first.offset)
@@ -234,7 +217,7 @@ impl SegmentLog {
     /// Rule 6.
     fn lower_watermark(&mut self, end: Offset) -> io::Result<()> {
         self.note_loss(end.max(self.start().offset));
-        let committed = self.tail.history.epochs.up_to(end, MAX_EPOCHS);
+        let committed = self.history().epochs.up_to(end, MAX_EPOCHS);
         self.watermark.update_durably(|watermark| watermark.committed = committed)
     }
 
@@ -246,11 +229,11 @@ impl SegmentLog {
 
     /// The history of the entries before the start.
     pub(crate) fn read_first_history(&self) -> io::Result<LogHistory> {
-        let first = self.segment_of(self.start().offset);
+        let first = self.segments.first();
         if first.start.offset == Offset::ZERO {
             return Ok(LogHistory::default());
         }
-        self.read_history_before(first).map_err(|error| self.note_damage(first.number, error))
+        self.read_history_before(first).map_err(|error| self.holes.note(first.number, error))
     }
 
     fn read_history_before(&self, segment: Segment) -> io::Result<LogHistory> {
@@ -310,12 +293,12 @@ impl SegmentLog {
     /// Saves the next start the scan of the last segment. The summary is not synced, because a
     /// start without it is only slower.
     pub(crate) fn write_summary(&mut self) -> io::Result<()> {
-        if self.tail.bytes < MIN_SUMMARIZED_BYTES || self.rest.is_some() {
+        if self.segments.tail.bytes < MIN_SUMMARIZED_BYTES || self.rest.is_some() {
             return Ok(());
         }
         self.sync()?;
-        let seed = self.files.checksum_seed(self.tail.number + 1);
-        let summary = self.tail.next_header().encode(&self.tail.history, seed);
+        let seed = self.files.checksum_seed(self.segments.tail.number + 1);
+        let summary = self.segments.tail.next_header().encode(&self.history(), seed);
         let _ = self.files.create(LogFile::Summary, &summary);
         Ok(())
     }
@@ -328,48 +311,18 @@ impl SegmentLog {
         self.files.sync_directory()
     }
 
-    fn total_bytes(&self) -> u64 {
-        self.sizes.segments.load(Ordering::Relaxed)
-    }
-
     fn on_segments_changed(&mut self) {
-        let finished: u64 = self.finished.iter().map(|segment| segment.bytes).sum();
-        self.sizes.segments.store(finished + self.tail.bytes, Ordering::Relaxed);
+        let finished: u64 = self.segments.finished.iter().map(|segment| segment.bytes).sum();
+        self.sizes.segments.store(finished + self.segments.tail.bytes, Ordering::Relaxed);
         self.read_ends.take();
-
-        let range = self.first_number()..=self.tail.number;
-        self.damaged.get_mut().retain(|number, scan| {
-            scan.take_if(|scan| !range.contains(&scan.number));
-            range.contains(number)
-        });
-    }
-
-    fn first_number(&self) -> u64 {
-        self.tail.number - self.finished.len() as u64
-    }
-
-    fn end_of_segment(&self, number: u64) -> Offset {
-        let index = (number - self.first_number()) as usize;
-        match self.finished.get(index + 1) {
-            Some(next) => next.start.offset,
-            None if index < self.finished.len() => self.tail.start.offset,
-            None => self.end(),
-        }
-    }
-
-    fn segment_of(&self, offset: Offset) -> Segment {
-        if offset >= self.tail.start.offset {
-            return self.tail.segment();
-        }
-        let count = self.finished.partition_point(|segment| segment.start.offset <= offset);
-        self.finished.get(count.saturating_sub(1)).copied().unwrap_or(self.tail.segment())
+        self.holes.retain(self.segments.numbers());
     }
 
     fn unsynced_tail(&mut self) -> Arc<UnsyncedFile> {
         assert!(self.rest.is_none(), "a log changes while it is only a prefix");
-        let name = LogFile::Segment(self.tail.number);
+        let name = LogFile::Segment(self.segments.tail.number);
         self.has_unsynced_names |= self.files.existing.insert(name);
-        let Scan { number, bytes, .. } = self.tail;
+        let Scan { number, bytes, .. } = self.segments.tail;
         let new =
             || UnsyncedFile::new(self.files.vfs.clone(), self.files.path(name), number, bytes);
         self.unsynced.get_or_insert_with(|| Arc::new(new())).clone()
@@ -377,15 +330,18 @@ impl SegmentLog {
 
     /// Renames the range. The caller syncs the directory.
     fn set_range(&mut self, first: u64, last: u64) -> io::Result<()> {
-        assert!((self.first_number()..=last).contains(&first), "a range has a deleted segment");
-        let current = LogFile::Range(self.first_number(), self.tail.number);
+        assert!(
+            (self.segments.first().number..=last).contains(&first),
+            "a range has a deleted segment"
+        );
+        let current = LogFile::Range(self.segments.first().number, self.segments.tail.number);
         assert!(self.rest.is_none(), "a log changes while it is only a prefix");
         self.has_unsynced_names = true;
         self.files.rename(current, LogFile::Range(first, last))
     }
 
     fn create_range(&mut self) -> io::Result<()> {
-        let range = LogFile::Range(self.first_number(), self.tail.number);
+        let range = LogFile::Range(self.segments.first().number, self.segments.tail.number);
         if !self.files.existing.contains(&range) {
             // Without a range, a segment after the first one would show that the range was lost.
             self.files.open(LogFile::Segment(0), OpenMode::Write)?;
@@ -403,18 +359,19 @@ impl SegmentLog {
         self.create_range()?;
 
         assert_eq!(self.synced_end, self.end(), "a segment begins after an unsynced one");
-        let header = SegmentHeader { start: history.end(), ..self.tail.next_header() };
-        let number = self.tail.number + 1;
+        let header = SegmentHeader { start: history.end(), ..self.segments.tail.next_header() };
+        let number = self.segments.tail.number + 1;
         let bytes = header.encode(&history, self.files.checksum_seed(number));
         let length = bytes.len() as u64;
         self.files.create_durably(LogFile::Segment(number), &bytes)?;
         self.files.sync_directory()?;
         self.set_range(first, number)?;
 
-        self.finished.push_back(self.tail.segment());
-        self.finished.retain(|segment| segment.number >= first);
+        self.segments.finished.push_back(self.segments.tail.segment());
+        self.segments.finished.retain(|segment| segment.number >= first);
         self.synced_end = header.start.offset;
-        self.tail = Scan { number, start: header.start, history, index: Vec::new(), bytes: length };
+        self.segments.tail =
+            Scan { number, start: header.start, history, index: Vec::new(), bytes: length };
         self.on_segments_changed();
         Ok(())
     }
@@ -422,7 +379,7 @@ impl SegmentLog {
     pub(crate) fn delete_excluded_segments(&mut self) -> io::Result<()> {
         // No flush must write to the segment while a mended header moves it to a new file.
         // A trim must work on a full disk, but a failed sync has cut the file.
-        if self.finished.is_empty()
+        if self.segments.finished.is_empty()
             && let Err(error) = self.sync_journaled()
             && fails_directory(&error)
         {
@@ -430,15 +387,15 @@ impl SegmentLog {
         }
 
         // The first copy shares the sync of the directory. The second one is for a full disk.
-        self.files.mirror_first_header(self.first_number())?;
+        self.files.mirror_first_header(self.segments.first().number)?;
         self.remove_excluded_segments(false)?;
-        self.files.mirror_first_header(self.first_number())
+        self.files.mirror_first_header(self.segments.first().number)
     }
 
     /// Rule 2. Makes the range durable, and deletes or keeps the segments outside it.
     fn remove_excluded_segments(&mut self, keeps_bytes: bool) -> io::Result<()> {
         let mut excluded = self.files.segment_numbers();
-        excluded.retain(|number| !(self.first_number()..=self.tail.number).contains(number));
+        excluded.retain(|number| !self.segments.numbers().contains(number));
         if excluded.is_empty() {
             return Ok(());
         }
@@ -460,15 +417,15 @@ impl SegmentLog {
             let count = index.partition_point(|(indexed, _)| *indexed <= offset);
             index[..count].last().copied()
         };
-        let found = if segment.number == self.tail.number {
-            search(&self.tail.index)
+        let found = if segment.number == self.segments.tail.number {
+            search(&self.segments.tail.index)
         } else {
             let next = segment.number + 1;
             match catch_damage(self.files.read(next, |reader| reader.read_header()))? {
                 Ok(header) => search(&header.previous_index),
                 // Other replicas may need these entries before this log can mend that header.
                 Err(damage) => {
-                    self.note_damage(segment.number, damage);
+                    self.holes.note(segment.number, damage);
                     Some((segment.start.offset, Scan::new(&self.files, segment.number)?.bytes))
                 }
             }
@@ -513,7 +470,7 @@ impl SegmentLog {
         }
 
         // The next entry after a finished segment has a position in another file.
-        if segment.number == self.tail.number || !reader.is_at_end() {
+        if segment.number == self.segments.tail.number || !reader.is_at_end() {
             self.remember_read_end(offset, reader.position);
         }
         Ok(())
@@ -531,11 +488,11 @@ impl SegmentLog {
 
 impl ReplicaLog for SegmentLog {
     fn start(&self) -> LogPosition {
-        self.finished.front().map_or(self.tail.start, |first| first.start)
+        self.segments.first().start
     }
 
     fn end(&self) -> Offset {
-        self.tail.history.end().offset
+        self.history().end().offset
     }
 
     fn synced_end(&self) -> Option<Offset> {
@@ -543,7 +500,7 @@ impl ReplicaLog for SegmentLog {
     }
 
     fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
-        self.tail.history.epochs.epoch_at(offset)
+        self.history().epochs.epoch_at(offset)
     }
 
     /// Damage ends the result early, or is a temporary error, because the log is then mended.
@@ -559,10 +516,10 @@ impl ReplicaLog for SegmentLog {
             return Ok(entries.cloned().collect());
         }
 
-        let segment = self.segment_of(from);
+        let segment = self.segments.containing(from);
         let mut entries = Vec::new();
         let result = self.read_segment(segment, from, max_bytes, &mut entries);
-        match self.note_result(result).map_err(|error| self.note_damage(segment.number, error)) {
+        match self.note_result(result).map_err(|error| self.holes.note(segment.number, error)) {
             Err(error) if entries.is_empty() => Err(error),
             _ => Ok(entries),
         }
@@ -573,22 +530,21 @@ impl ReplicaLog for SegmentLog {
             entry.end == entry.offset + 1 && entry.data.len() <= 2 * MAX_ENTRY_BYTES
         };
         if !entries.iter().all(is_storable) {
-            let text = "an entry is too large, or has several offsets";
-            return Err(io::Error::new(io::ErrorKind::ResourceBusy, text));
+            return Err(Refusal::InvalidEntry.into());
         }
         if self.is_segment_full(entries.first().and_then(|first| time_of_write(&first.data))) {
-            let begun = self.begin_segment(self.tail.history.clone(), self.first_number());
+            let begun = self.begin_segment(self.history().clone(), self.segments.first().number);
             self.note_result(begun)?;
         }
 
-        let (bytes, header_bytes) = self.tail.encode(&self.files, entries);
+        let (bytes, header_bytes) = self.segments.tail.encode(&self.files, entries);
         self.sizes.unsynced.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         self.sizes.segments.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         self.appended_bytes = self.appended_bytes.wrapping_add(bytes.len());
         self.unsynced_tail().append(bytes.into());
 
-        self.tail.bytes += header_bytes;
-        entries.iter().for_each(|entry| self.tail.add(entry));
+        self.segments.tail.bytes += header_bytes;
+        entries.iter().for_each(|entry| self.segments.tail.add(entry));
         self.recent.extend(entries.iter().cloned());
         Ok(())
     }
@@ -601,15 +557,15 @@ impl ReplicaLog for SegmentLog {
         self.sync_journaled()?;
 
         // The scan also restores the writers' earlier ids.
-        let segment = self.segment_of(end);
+        let segment = self.segments.containing(end);
         let scan = Scan::new(&self.files, segment.number).and_then(|mut scan| {
             let bad = scan.read_until(&mut self.files, Some(end))?;
             bad.map_or(Ok(scan), |bad| Err(bad.error))
         });
-        let tail = scan.map_err(|error| self.note_damage(segment.number, error))?;
+        let tail = scan.map_err(|error| self.holes.note(segment.number, error))?;
 
         // After a crash, the watermark may not show all that is committed.
-        let cuts_commits = end < self.watermark.get().committed.end().offset;
+        let cuts_commits = end < self.watermark.end().offset;
         let keeps_bytes = cuts_commits || self.trust() != LogTrust::Intact;
         if keeps_bytes {
             self.note_kept_files(LogPosition::default());
@@ -628,21 +584,21 @@ impl ReplicaLog for SegmentLog {
             if let Some(journal) = &self.journal {
                 journal.cancel(self.files.partition, (segment.number, tail.bytes))?;
             }
-            if segment.number < self.tail.number {
-                self.set_range(self.first_number(), segment.number)?;
-                self.finished.retain(|finished| finished.number < segment.number);
-                self.tail.number = segment.number;
-                self.tail.bytes = segment.bytes;
+            if segment.number < self.segments.tail.number {
+                self.set_range(self.segments.first().number, segment.number)?;
+                self.segments.finished.retain(|finished| finished.number < segment.number);
+                self.segments.tail.number = segment.number;
+                self.segments.tail.bytes = segment.bytes;
                 self.remove_excluded_segments(keeps_bytes)?;
             }
             self.files.truncate(LogFile::Segment(segment.number), tail.bytes)
         };
         change().map_err(io::Error::other)?;
 
-        self.tail = tail;
+        self.segments.tail = tail;
         self.synced_end = self.end();
         self.sizes.unsynced.store(0, Ordering::Relaxed);
-        self.damaged.get_mut().values_mut().for_each(|scan| *scan = None);
+        self.holes.search_again();
         self.on_segments_changed();
         self.measure_other_files().map_err(io::Error::other)
     }
@@ -658,17 +614,17 @@ impl ReplicaLog for SegmentLog {
     }
 
     fn trim(&mut self, start: LogPosition) -> io::Result<()> {
-        if start.offset == self.end() && start.offset > self.tail.start.offset {
+        if start.offset == self.end() && start.offset > self.segments.tail.start.offset {
             // On a full disk, the earlier segments must go first to make room for a new one.
-            self.trim(self.tail.start)?;
-            self.begin_segment(self.tail.history.clone(), self.tail.number + 1)?;
+            self.trim(self.segments.tail.start)?;
+            self.begin_segment(self.history().clone(), self.segments.tail.number + 1)?;
         }
 
-        let first = self.segment_of(start.offset).number;
-        if first > self.first_number() {
+        let first = self.segments.containing(start.offset).number;
+        if first > self.segments.first().number {
             self.mend_header(first)?;
-            self.set_range(first, self.tail.number)?;
-            self.finished.retain(|segment| segment.number >= first);
+            self.set_range(first, self.segments.tail.number)?;
+            self.segments.finished.retain(|segment| segment.number >= first);
             self.on_segments_changed();
         }
         self.delete_excluded_segments()
@@ -679,17 +635,17 @@ impl ReplicaLog for SegmentLog {
         let history = history.unwrap_or_else(|| LogHistory::before(start));
 
         // Usually the leader has only trimmed the entries that this log drops.
-        let cuts_commits = !history.epochs.contains(self.watermark.get().committed.end());
+        let cuts_commits = !history.epochs.contains(self.watermark.end());
         if cuts_commits {
             self.lower_watermark(Offset::ZERO)?;
             self.note_kept_files(LogPosition::default());
         }
-        self.begin_segment(history, self.tail.number + 1)?;
+        self.begin_segment(history, self.segments.tail.number + 1)?;
         let removed = self.remove_excluded_segments(cuts_commits);
         removed.and_then(|()| self.measure_other_files()).map_err(io::Error::other)?;
 
         // The reset is done, and the next start makes the copy if this attempt fails.
-        let copied = self.files.mirror_first_header(self.tail.number);
+        let copied = self.files.mirror_first_header(self.segments.tail.number);
         let _ = copied.and_then(|()| self.files.sync_directory());
         Ok(())
     }

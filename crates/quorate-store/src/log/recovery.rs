@@ -12,13 +12,15 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 
 use quorate_broker::replicas::{LogPosition, ReplicaLog};
 use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_types::Offset;
 
 use super::scan::{BadRecord, Scan};
-use super::{LogFile, LogFiles, Segment, SegmentLimits, SegmentLog};
+use super::segments::{Depth, Segments};
+use super::{CheckpointSlot, LogFile, LogFiles, LogSizes, SegmentLimits, SegmentLog};
 use crate::epochs::Epochs;
 use crate::io_errors::catch_damage;
 use crate::watermarks::WatermarkSlot;
@@ -41,19 +43,17 @@ impl SegmentLog {
         watermark: WatermarkSlot,
         closed_end: Option<Offset>,
     ) -> io::Result<SegmentLog> {
+        let sizes = Arc::<LogSizes>::default();
         let mut log = SegmentLog {
             files: files.clone(),
             watermark,
-            finished: VecDeque::new(),
-            tail: Scan::default(),
+            segments: Segments::default(),
             rest: None,
-            damaged: Default::default(),
-            hopeless_hole: None,
-            sizes: Default::default(),
+            holes: Default::default(),
+            checkpoint: CheckpointSlot::new(files, sizes.clone()),
+            sizes,
             limits: SegmentLimits { bytes: u64::MAX, span: None },
             cut_count: 0,
-            checkpoint: None,
-            checkpoint_scrub: None,
             lacks_descriptor: Default::default(),
             journal: None,
             unsynced: None,
@@ -86,30 +86,33 @@ impl SegmentLog {
         let size = self.files.size(LogFile::Segment(last))?;
         let summary = summary.filter(|summary| known.is_none() && summary.bytes <= size);
         let uses_summary = summary.is_some();
-        let mut bad = self.read_segments(first, last, known.or(summary), false)?;
+        let mut bad = self.read_segments((first, last), Depth::Headers(known.or(summary)))?;
 
         // A copy of the directory can bring back the summary of other entries.
         let committed = self.watermark.get().committed.clone();
         let committed_end = committed.end().offset;
-        let difference =
-            |log: &Self| committed.first_difference(&log.history().epochs, log.tail.start.offset);
+        let difference = |log: &Self| {
+            committed.first_difference(&log.history().epochs, log.segments.tail.start.offset)
+        };
         if uses_summary
             && (bad.is_some() || self.end() < committed_end || difference(self).is_some())
         {
-            bad = self.read_segments(first, last, None, false)?;
+            bad = self.read_segments((first, last), Depth::Headers(None))?;
         }
 
         // No two histories differ only before a common entry, so the segment has foreign bytes.
         if let Some(offset) = difference(self)
             && committed.agrees_with(&self.history().epochs) == Some(true)
         {
-            self.tail = Scan::new(&self.files, self.tail.number)?;
-            self.tail.read_until(&mut self.files, Some(offset))?;
+            self.segments.tail = Scan::new(&self.files, self.segments.tail.number)?;
+            self.segments.tail.read_until(&mut self.files, Some(offset))?;
             let problem = format!("its entry at offset {offset} is not the committed one");
-            bad = Some(self.files.damage(LogFile::Segment(self.tail.number), problem).into());
+            bad = Some(
+                self.files.damage(LogFile::Segment(self.segments.tail.number), problem).into(),
+            );
         }
 
-        let is_contradicted = committed.agrees_with(&self.tail.history.epochs) == Some(false)
+        let is_contradicted = committed.agrees_with(&self.history().epochs) == Some(false)
             && committed_end > self.start().offset;
         let expected_end =
             committed_end.max(summarized_end).max(self.closed_end.unwrap_or_default());
@@ -117,7 +120,7 @@ impl SegmentLog {
             let error = bad.map_or_else(
                 || {
                     let problem = format!("the log lacks entries before offset {expected_end}");
-                    self.files.damage(LogFile::Segment(self.tail.number), problem)
+                    self.files.damage(LogFile::Segment(self.segments.tail.number), problem)
                 },
                 |bad| bad.error,
             );
@@ -126,16 +129,17 @@ impl SegmentLog {
 
         // A replica that has known of damage must not take it for a torn write after a crash.
         let is_marked = self.files.existing.contains(&LogFile::Damaged);
-        let is_after_crash = self.closed_end.is_none() && !is_marked && !self.is_suspect();
+        let is_after_crash =
+            self.closed_end.is_none() && !is_marked && !self.watermark.get().trust.is_suspect();
         if is_after_crash
-            && self.tail.number == last
+            && self.segments.tail.number == last
             && bad.as_ref().is_some_and(|it| it.may_be_torn)
         {
             bad = None;
             self.cut_last_segment(LogPosition::default())?;
         }
 
-        let has_first_header = self.tail.number >= first;
+        let has_first_header = self.segments.tail.number >= first;
         let is_mendable = has_first_header && !is_contradicted && self.end() < committed_end;
         self.rest = bad.map(|bad| Rest { cause: bad.error.to_string(), last, is_mendable });
         if is_marked || (self.rest.is_some() && !is_mendable) {
@@ -149,79 +153,27 @@ impl SegmentLog {
     }
 
     fn finish_loading(&mut self) -> io::Result<()> {
-        let committed_end = self.watermark.get().committed.end().offset.min(self.end());
+        let committed_end = self.watermark.end().offset.min(self.end());
         self.synced_end = match self.closed_end {
             Some(_) => self.end(),
-            None => committed_end.max(self.tail.start.offset),
+            None => committed_end.max(self.segments.tail.start.offset),
         };
         self.on_segments_changed();
         if self.rest.is_none() {
             self.remove_excluded_segments(false)?;
         } else if self.synced_end < self.end() {
-            self.files.sync(LogFile::Segment(self.tail.number))?;
+            self.files.sync(LogFile::Segment(self.segments.tail.number))?;
             self.synced_end = self.end();
         }
         self.measure_other_files()
     }
 
-    /// Sets the segments and the tail to the readable prefix, and returns what has ended it.
-    fn read_segments(
-        &mut self,
-        first: u64,
-        last: u64,
-        mut known: Option<Scan>,
-        reads_all: bool,
-    ) -> io::Result<Option<BadRecord>> {
-        let mut finished = VecDeque::new();
-        let mut number = first;
-        let (scan, bad) = loop {
-            if !reads_all {
-                number = skip_whole_segments(&self.files, number, last, &mut finished)?;
-            }
-            let known = known.take_if(|known| known.number == number).map(Ok);
-            let scan = known.unwrap_or_else(|| Scan::at_or_before(&self.files, first, number));
-            let mut scan = match catch_damage(scan)? {
-                Ok(scan) => scan,
-                Err(error) => break (Scan::default(), Some(error.into())),
-            };
-            finished.retain(|segment: &Segment| segment.number < scan.number);
-
-            let end = self.stored_end_of_segment(scan.number, last)?;
-            let bad = scan.read_until(&mut self.files, end)?;
-            if bad.is_some() || scan.number == last {
-                break (scan, bad);
-            }
-
-            // Without the watermark, nothing would show what a lost segment has contained.
-            let is_covered = scan.end().offset < self.watermark.get().committed.end().offset;
-            let next = match is_covered || end.is_some() {
-                true => scan.next_segment(&mut self.files),
-                false => Scan::new(&self.files, scan.number + 1),
-            };
-            if let Err(error) = catch_damage(next)? {
-                break (scan, Some(error.into()));
-            }
-            finished.push_back(scan.segment());
-            number = scan.number + 1;
-        };
-
-        finished.retain(|segment| segment.number < scan.number);
-        self.finished = finished;
-        self.tail = scan;
+    /// Sets the segments to the readable prefix, and returns what has ended it.
+    fn read_segments(&mut self, range: (u64, u64), depth: Depth) -> io::Result<Option<BadRecord>> {
+        let (segments, bad) =
+            Segments::read(&mut self.files, range, self.watermark.end().offset, depth)?;
+        self.segments = segments;
         Ok(bad)
-    }
-
-    /// Where the next header says that a segment ends, if there is such a header.
-    pub(super) fn stored_end_of_segment(
-        &self,
-        number: u64,
-        last: u64,
-    ) -> io::Result<Option<Offset>> {
-        if number == last {
-            return Ok(None);
-        }
-        let next = catch_damage(self.files.read(number + 1, |reader| reader.read_header()))?;
-        Ok(next.ok().map(|header| header.start.offset))
     }
 
     /// Replaces a range that is missing or ambiguous.
@@ -242,9 +194,9 @@ impl SegmentLog {
         let Some(rest) = &self.rest else {
             return Ok(());
         };
-        self.files.check_reads(self.tail.number)?;
+        self.files.check_reads(self.segments.tail.number)?;
         self.files.check_reads(rest.last)?;
-        let committed = self.watermark.get().committed.end();
+        let committed = self.watermark.end();
         tracing::warn!("{}; the log is cut at offset {}", rest.cause, self.end());
 
         // A log that contradicts its watermark does not know where the two have parted.
@@ -253,7 +205,7 @@ impl SegmentLog {
         self.note_loss(if is_contradicted { self.start().offset } else { self.end() });
 
         // The next start would otherwise find a log that agrees with its watermark.
-        let first = self.first_number();
+        let first = self.segments.first().number;
         self.watermark.update_durably(|watermark| {
             watermark.trust = LogTrust::Suspect;
             watermark.committed = Epochs::default();
@@ -264,12 +216,12 @@ impl SegmentLog {
         let kept_until = if self.end() < committed.offset { committed } else { Default::default() };
         self.note_kept_files(kept_until);
         for number in self.files.segment_numbers() {
-            if number > self.tail.number {
+            if number > self.segments.tail.number {
                 self.files.keep(LogFile::Segment(number))?;
             }
         }
         if self.files.range().is_some() {
-            self.files.replace_ranges(first, self.tail.number)?;
+            self.files.replace_ranges(first, self.segments.tail.number)?;
         }
         self.cut_last_segment(kept_until)?;
 
@@ -279,11 +231,11 @@ impl SegmentLog {
 
     /// Durably shortens the last segment to its readable records, and keeps the other bytes.
     fn cut_last_segment(&mut self, kept_until: LogPosition) -> io::Result<()> {
-        let name = LogFile::Segment(self.tail.number);
+        let name = LogFile::Segment(self.segments.tail.number);
         if self.files.existing.contains(&name) {
             self.note_kept_files(kept_until);
-            self.files.keep_bytes(self.tail.number, self.tail.bytes)?;
-            self.files.truncate(name, self.tail.bytes)?;
+            self.files.keep_bytes(self.segments.tail.number, self.segments.tail.bytes)?;
+            self.files.truncate(name, self.segments.tail.bytes)?;
         }
         Ok(())
     }
@@ -306,7 +258,7 @@ impl SegmentLog {
 
         let [first, last] = [numbers.first(), numbers.last()].map(|it| it.copied().unwrap_or(0));
         self.files.replace_ranges(first, last)?;
-        let bad = self.read_segments(first, last, None, true)?;
+        let bad = self.read_segments((first, last), Depth::Entries)?;
         let cause = bad.map_or_else(
             || format!("{} exists", self.files.path(LogFile::Salvage).display()),
             |bad| bad.error.to_string(),
@@ -321,32 +273,6 @@ impl SegmentLog {
         self.files.sync_directory()?;
         self.measure_other_files()
     }
-}
-
-/// Skips the segments from `number` on whose length is what the next header says. Returns the
-/// number of the first other segment.
-fn skip_whole_segments(
-    files: &LogFiles,
-    mut number: u64,
-    last: u64,
-    finished: &mut VecDeque<Segment>,
-) -> io::Result<u64> {
-    let read = |number| {
-        let header = files.read(number, |reader| Ok((reader.read_header()?, reader.end)));
-        catch_damage(header).map(Result::ok)
-    };
-
-    let mut current = if number < last { read(number)? } else { None };
-    while let Some((header, bytes)) = current.filter(|_| number < last) {
-        current = read(number + 1)?.filter(|(next, _)| {
-            next.previous_bytes == bytes && next.start.offset > header.start.offset
-        });
-        if current.is_some() {
-            finished.push_back(Segment { number, start: header.start, bytes });
-            number += 1;
-        }
-    }
-    Ok(number)
 }
 
 /// The state of a segment at the last clean stop, if its summary and its header are readable.

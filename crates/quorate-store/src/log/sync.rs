@@ -16,7 +16,7 @@ use quorate_types::Offset;
 
 use super::files::sync_directory;
 use super::journal::Journal;
-use crate::io_errors::classify;
+use crate::io_errors::{Refusal, classify};
 
 /// Small appends are written together, up to this size.
 const MAX_WRITE_BYTES: usize = 1 << 20;
@@ -148,7 +148,7 @@ impl UnsyncedFile {
     fn write_queue(&self, written: &mut Written, end: u64) -> io::Result<()> {
         let queue = self.queue.lock();
         if queue.is_abandoned {
-            return Err(io::ErrorKind::ResourceBusy.into());
+            return Err(Refusal::Abandoned.into());
         }
         let durable_end = queue.durable_end;
         let queued = queue.chunks.iter().take_while(|(position, _)| *position < end);

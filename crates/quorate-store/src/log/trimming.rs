@@ -14,6 +14,7 @@ use super::records::{ENTRY_OVERHEAD, put_entry};
 use super::scan::Scan;
 use super::{LogFile, MAX_SEGMENT_BYTES, SegmentLog};
 use crate::history::LogHistory;
+use crate::io_errors::Refusal;
 use crate::writers::time_of_write;
 
 /// A segment has an eighth of the log's size, but at least this much. So a lower retention can free
@@ -64,14 +65,14 @@ impl SegmentLog {
 
     /// Whether the next append begins a segment, which takes syncs. `time` is its first stamp.
     pub(crate) fn is_segment_full(&self, time: Option<WallTime>) -> bool {
-        self.is_full(&self.tail, time)
+        self.is_full(&self.segments.tail, time)
     }
 
     fn is_full(&self, segment: &Scan, time: Option<WallTime>) -> bool {
         let Some(&(_, header_bytes)) = segment.index.first() else {
             return false;
         };
-        let by_size = (self.total_bytes() / 8).clamp(MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES);
+        let by_size = (self.sizes.segment_bytes() / 8).clamp(MIN_SEGMENT_BYTES, MAX_SEGMENT_BYTES);
         let last = segment.history.writers.last_write().map(|(_, time)| time);
 
         // With many writers the header is large, and must not make up most of the log.
@@ -86,45 +87,22 @@ impl SegmentLog {
         }
 
         // An empty entry has no stamp, and belongs to the window of the log's last write.
-        let last = self.tail.history.writers.last_write().map(|(_, time)| time);
+        let last = self.history().writers.last_write().map(|(_, time)| time);
         let first = entries.first().and_then(|entry| time_of_write(&entry.data)).or(last);
         let window = first.and_then(|time| self.window(time));
         let fits = |time| self.window(time) == window;
         entries.iter().take_while(|entry| time_of_write(&entry.data).is_none_or(fits)).count()
     }
 
-    pub(crate) fn end_of_first_segment(&self) -> Offset {
-        self.end_of_segment(self.first_number())
-    }
-
     /// The latest start up to `limit` that keeps at least `retention_bytes`, if that removes a
     /// segment.
     pub(crate) fn start_for_size(&self, retention_bytes: u64, limit: Offset) -> Option<Offset> {
-        let mut kept = self.total_bytes();
-        let mut start = None;
-        for segment in self.finished.iter().copied().chain([self.tail.segment()]) {
-            let end = self.end_of_segment(segment.number);
-            kept -= segment.bytes;
-            if kept < retention_bytes || end > limit || end == segment.start.offset {
-                break;
-            }
-            start = Some(end);
-        }
-        start
-    }
-
-    /// About the size of the entries from an offset on.
-    pub(crate) fn bytes_from(&self, from: Offset) -> u64 {
-        let (mut bytes, mut end) = (0, self.end());
-        for segment in self.finished.iter().copied().chain([self.tail.segment()]).rev() {
-            let start = segment.start.offset;
-            if start < from {
-                let share = (end - from).max(0) as f64 / (end - start).max(1) as f64;
-                return bytes + (segment.bytes as f64 * share) as u64;
-            }
-            (bytes, end) = (bytes + segment.bytes, start);
-        }
-        bytes
+        let mut kept = self.sizes.segment_bytes();
+        let due = self.segments.iter().take_while(|(offsets, bytes)| {
+            kept -= bytes;
+            kept >= retention_bytes && offsets.end <= limit && !offsets.is_empty()
+        });
+        due.last().map(|(offsets, _)| offsets.end)
     }
 
     /// The end and the latest stamp of each segment that has entries, and ends by `limit`.
@@ -132,21 +110,16 @@ impl SegmentLog {
         &self,
         limit: Offset,
     ) -> impl Iterator<Item = io::Result<(Offset, WallTime)>> {
-        let segments = self.finished.iter().copied().chain([self.tail.segment()]);
-        let ranges =
-            segments.map(|segment| segment.start.offset..self.end_of_segment(segment.number));
+        let ranges = self.segments.iter().map(|(offsets, _)| offsets);
         ranges.take_while(move |range| !range.is_empty() && range.end <= limit).map(|range| {
             let time_in = |history: &LogHistory| history.writers.latest_time_from(range.start);
             if range.end == self.end() {
-                return Ok((range.end, time_in(&self.tail.history)));
+                return Ok((range.end, time_in(&self.history())));
             }
 
-            let next = self.segment_of(range.end);
+            let next = self.segments.containing(range.end);
             let history = self.read_history_before(next);
-            Ok((
-                range.end,
-                time_in(&history.map_err(|error| self.note_damage(next.number, error))?),
-            ))
+            Ok((range.end, time_in(&history.map_err(|error| self.holes.note(next.number, error))?)))
         })
     }
 
@@ -159,15 +132,15 @@ impl SegmentLog {
         cutoff: Option<WallTime>,
         limit: Offset,
     ) -> io::Result<Option<Rewrite>> {
-        let first = self.segment_of(self.start().offset);
+        let first = self.segments.first();
         if self.start().offset == self.end()
-            || self.total_bytes() - first.bytes > MAX_REWRITTEN_BYTES
+            || self.sizes.segment_bytes() - first.bytes > MAX_REWRITTEN_BYTES
         {
             return Ok(None);
         }
 
         let has_windows = self.limits.span.is_some() && self.has_segment_with_several_windows()?;
-        let excess = self.total_bytes().saturating_sub(retention_bytes.unwrap_or(u64::MAX));
+        let excess = self.sizes.segment_bytes().saturating_sub(retention_bytes.unwrap_or(u64::MAX));
         if !has_windows && excess <= self.limits.bytes {
             return Ok(None);
         }
@@ -216,10 +189,10 @@ impl SegmentLog {
         self.create_range()?;
         let space = self.files.vfs.space(&self.files.directory).ok().flatten();
         if space.is_some_and(|space| space.available_bytes < plan.bytes) {
-            return Err(io::ErrorKind::ResourceBusy.into());
+            return Err(Refusal::NoRoom("the log lacks room for a rewrite".into()).into());
         }
 
-        let first = self.tail.number + 1;
+        let first = self.segments.tail.number + 1;
         let written = self.write_segments(plan).and_then(|segments| {
             self.files.sync_directory()?;
             self.set_range(first, first + segments.len() as u64 - 1)?;
@@ -231,9 +204,9 @@ impl SegmentLog {
         };
 
         let tail = segments.pop().expect("a log has a segment");
-        assert_eq!(tail.end(), self.tail.end(), "a rewrite changes the end of the log");
-        self.finished = segments.iter().map(Scan::segment).collect();
-        self.tail = tail;
+        assert_eq!(tail.end(), self.segments.tail.end(), "a rewrite changes the end of the log");
+        self.segments.finished = segments.iter().map(Scan::segment).collect();
+        self.segments.tail = tail;
         self.on_segments_changed();
         self.delete_excluded_segments()
     }
@@ -241,7 +214,8 @@ impl SegmentLog {
     /// Only the last of the results has its history.
     fn write_segments(&mut self, plan: Rewrite) -> io::Result<Vec<Scan>> {
         let Rewrite { history, mut entries, .. } = plan;
-        let mut segments = vec![Scan { number: self.tail.number, history, ..Scan::default() }];
+        let mut segments =
+            vec![Scan { number: self.segments.tail.number, history, ..Scan::default() }];
         while segments.len() == 1 || !entries.is_empty() {
             let is_last = segments.len() == MAX_REWRITTEN_SEGMENTS;
             let previous = segments.last_mut().expect("the list only grows");

@@ -233,10 +233,10 @@ impl Checkpoints {
         let log = replica.log();
         let checkpoint = log.usable_checkpoint().unwrap_or_default();
         let saved = checkpoint.position.offset;
-        let later_bytes = log.bytes_from(saved);
+        let later_bytes = log.segments.bytes_from(saved);
 
         // The entries that a retention keeps before a checkpoint must not count as later ones.
-        let is_ahead = log.stored_checkpoint().is_some_and(|it| it.position.offset > log.end());
+        let is_ahead = log.checkpoint.get().is_some_and(|it| it.position.offset > log.end());
         let growth = if log.is_complete() && !is_ahead { later_bytes } else { 0 };
         let reserve = log.sizes().checkpoint.load(Ordering::Relaxed) + growth;
         log.sizes().reserve.store(reserve, Ordering::Relaxed);

@@ -128,7 +128,7 @@ impl ReplicaState {
         turns: Turns,
     ) -> ReplicaState {
         let (directory, files) =
-            (replica.directory().path().into(), replica.log().checkpoint_files());
+            (replica.directory().path().into(), replica.log().checkpoint.files.clone());
         ReplicaState {
             restorer: Restorer { config: config.clone(), partition, directory, files },
             turns,
@@ -267,7 +267,7 @@ impl ReplicaState {
             Phase::Missing | Phase::Idle(_) => Duration::ZERO,
             Phase::Restoring(task, checkpoint) => match task.take_result() {
                 Some(result) => {
-                    let is_current = *checkpoint == replica.log().stored_checkpoint();
+                    let is_current = *checkpoint == replica.log().checkpoint.get();
                     self.on_restored(result, is_current.then(|| replica.log_mut()), round);
                     Duration::ZERO
                 }
@@ -304,7 +304,7 @@ impl ReplicaState {
                 self.phase = Phase::Idle(Box::new(running));
             }
             (Err(RestoreError::Damaged(damage)), Some(log)) => {
-                log.on_damaged_checkpoint(&damage);
+                log.checkpoint.on_damaged(&damage);
                 self.fail(None, &damage, round);
             }
             (Err(error), _) => self.fail(None, &error, round),
@@ -343,7 +343,8 @@ impl ReplicaState {
             if !round.is_in_job() {
                 return round.request_job();
             }
-            let _ = replica.call_log(SegmentLog::reload_checkpoint);
+            let _ = replica
+                .call_log(|log| log.files.sync_directory().and_then(|()| log.load_checkpoint()));
             if !replica.log().is_complete() {
                 let cause = io::Error::other("its log is trimmed, and it has no usable checkpoint");
                 self.fail(None, &cause, round);
@@ -497,7 +498,7 @@ impl ReplicaState {
         // A copied one precedes the log only until the log is reset, after a forced election.
         let (log, copied) = (replica.log(), self.transfer.as_ref().map(|it| it.installed));
         let own =
-            log.stored_checkpoint().map(|it| it.position.offset).filter(|end| Some(*end) != copied);
+            log.checkpoint.get().map(|it| it.position.offset).filter(|end| Some(*end) != copied);
         if own.is_some_and(|end| end < log.start().offset) {
             if !round.is_in_job() {
                 return round.request_job();
@@ -522,12 +523,13 @@ impl ReplicaState {
 
         let saved = log.usable_checkpoint().unwrap_or_default().position.offset;
         let own = saved.max(self.applied.unwrap_or_default());
-        let is_worth_it = log.bytes_from(own) > 2 * checkpoint_bytes(log, &self.restorer.config);
+        let is_worth_it =
+            log.segments.bytes_from(own) > 2 * checkpoint_bytes(log, &self.restorer.config);
         is_worth_it.then_some(own + 1)
     }
 }
 
 /// Whether a follower is still fetching the entries up to its checkpoint.
 fn awaits_entries(log: &SegmentLog, role: RoleView) -> bool {
-    !role.has_commits && log.stored_checkpoint().is_some_and(|it| it.position.offset > log.end())
+    !role.has_commits && log.checkpoint.get().is_some_and(|it| it.position.offset > log.end())
 }

@@ -265,6 +265,6 @@ pub(super) fn read_piece(replica: &mut Replica, request: PieceRequest) -> Option
     let PieceRequest { min_offset, position } = request;
     let checkpoint = replica.log().usable_checkpoint();
     let checkpoint = checkpoint.filter(|it| it.position.offset >= min_offset)?;
-    let bytes: Bytes = replica.call_log(|log| log.read_checkpoint_piece(position)).ok()?;
+    let bytes: Bytes = replica.call_log(|log| log.checkpoint.read_piece(position)).ok()?;
     replica.log().usable_checkpoint().map(|_| Piece { checkpoint, position, bytes })
 }

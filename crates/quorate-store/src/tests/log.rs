@@ -329,12 +329,12 @@ fn a_truncation_waits_until_a_shortened_segment_is_mended() {
 fn a_trim_mends_the_header_of_the_new_first_segment() {
     let (disk, entries) = written_log(14);
     let mut log = open(&disk, true).unwrap();
-    let (_, last) = log.segment_numbers();
+    let last = *log.segments.numbers().end();
     let path = Path::new("/data").join(format!("{}.{last}.segment", partition()));
     disk.open(&path, OpenMode::Write).unwrap().write_at(20, b"damage").unwrap();
 
     log.trim(LogPosition { offset: Offset(13), last_epoch: Some(LeaderEpoch(3)) }).unwrap();
-    assert_eq!(log.segment_numbers(), (last, last));
+    assert_eq!(log.segments.numbers(), last..=last);
     let (found, error) = read_all(&open(&disk, true).unwrap());
     assert!(error.is_none() && !found.is_empty() && entries.ends_with(&found), "{error:?}");
 }

@@ -24,14 +24,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_broker::__private::store::StoreLink;
-use quorate_broker::replicas::ReplicaDirectory;
+use quorate_broker::replicas::{LogPosition, ReplicaDirectory};
 use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_metadata::PartitionId;
 use quorate_storage::vfs::{OpenMode, Vfs, replace_file};
 
 pub(crate) use self::pages::{MAX_EPOCHS, ScrubPosition, Watermark};
 use self::pages::{PAGE_BYTES, Page, WATERMARKS_PER_PAGE};
-use crate::io_errors::classify;
+use crate::io_errors::{classify, is_refusal};
 use crate::unreadable::{quarantine, read_readable};
 
 /// Releases without watermarks refuse a directory with these files, which they would leave
@@ -232,7 +232,7 @@ impl Watermarks {
     /// Flushes, unless a full disk or a lack of descriptors prevents it for now.
     pub(crate) fn flush_if_possible(&self) {
         match self.flush() {
-            Err(error) if error.kind() != io::ErrorKind::ResourceBusy => self.directory.fail(error),
+            Err(error) if !is_refusal(&error) => self.directory.fail(error),
             Err(error) if !std::mem::replace(&mut self.stored.lock().has_warned, true) => {
                 tracing::warn!("{error}; the watermarks are stored later");
             }
@@ -341,6 +341,15 @@ impl WatermarkSlot {
 
     pub(crate) fn get(&self) -> &Watermark {
         &self.value
+    }
+
+    /// The end of the entries that are known to be committed.
+    pub(crate) fn end(&self) -> LogPosition {
+        self.value.committed.end()
+    }
+
+    pub(crate) fn set_trust(&mut self, trust: LogTrust) {
+        self.update(|watermark| watermark.trust = trust);
     }
 
     /// Makes a change that the next flush stores.

@@ -36,7 +36,7 @@ use quorate_types::DiskSpace;
 use self::pages::{CANCELLED, PageWriter, Target};
 use super::files::{LogFile, LogFiles, sync_directory};
 use super::sync::{FinishedSync, LogSync, UnsyncedFile};
-use crate::io_errors::{catch_damage, classify, is_damage};
+use crate::io_errors::{catch_damage, classify, is_damage, is_refusal};
 use crate::unreadable::{quarantine, read_readable};
 
 const PREFIX: &str = "journal-";
@@ -293,7 +293,7 @@ impl Journal {
         let mut refused = Vec::from_iter(refused);
 
         if let Err(error) = self.write(file, writer, &pages.bytes) {
-            if error.kind() != io::ErrorKind::ResourceBusy {
+            if !is_refusal(&error) {
                 self.directory.fail(error);
             }
             (writer.is_sealed, file.contents.lock().is_full) = (true, true);

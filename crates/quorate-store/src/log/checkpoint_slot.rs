@@ -1,0 +1,164 @@
+//! Which [checkpoint](super::checkpoint) a log has, and when that one counts.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use quorate_broker::replicas::{LogPosition, ReplicaLog};
+use quorate_types::Offset;
+
+use super::checkpoint::STORED_BLOCK_BYTES;
+use super::{
+    Checkpoint, CheckpointFile, CheckpointFiles, Draft, LogFile, LogFiles, LogSizes, SegmentLog,
+};
+use crate::epochs::Epochs;
+use crate::io_errors::{catch_damage, classify, is_damage};
+
+/// The checkpoint of one log, whether or not it fits that log.
+#[derive(Debug)]
+pub(crate) struct CheckpointSlot {
+    pub files: CheckpointFiles,
+    /// `None` also if the file is known to be damaged.
+    stored: Option<Checkpoint>,
+    /// The checkpoint that the scrub reads, and the position of its next piece.
+    scrub: Option<(Checkpoint, u64)>,
+}
+
+impl CheckpointSlot {
+    pub(super) fn new(of_log: &LogFiles, sizes: Arc<LogSizes>) -> CheckpointSlot {
+        let files = LogFiles::new(of_log.vfs.clone(), &of_log.directory, of_log.partition);
+        CheckpointSlot { files: CheckpointFiles { files, sizes }, stored: None, scrub: None }
+    }
+
+    pub(crate) fn get(&self) -> Option<Checkpoint> {
+        self.stored
+    }
+
+    /// Takes the length of a new file, and its position unless that is unknown.
+    fn set(&mut self, position: Option<LogPosition>, bytes: u64) {
+        self.files.sizes.checkpoint.store(bytes, Ordering::Relaxed);
+        self.stored = position.map(|position| Checkpoint { position, bytes });
+    }
+
+    /// The file stays until another checkpoint replaces it.
+    pub(crate) fn on_damaged(&mut self, damage: &io::Error) {
+        tracing::warn!("{damage}; the checkpoint is written or copied again");
+        self.stored = None;
+    }
+
+    /// The stored blocks from a position on. They are empty unless a block begins there, and if
+    /// they are damaged.
+    pub(crate) fn read_piece(&mut self, position: u64) -> io::Result<Bytes> {
+        let length = self.stored.map_or(0, |checkpoint| checkpoint.bytes);
+        if position >= length || !position.is_multiple_of(STORED_BLOCK_BYTES) {
+            return Ok(Bytes::new());
+        }
+        match self.files.open().and_then(|file| file.read_piece(position)) {
+            Err(error) if is_damage(&error) => {
+                self.on_damaged(&error);
+                Ok(Bytes::new())
+            }
+            result => result,
+        }
+    }
+
+    /// Reads the next piece from the device, and returns its bytes, or 0 after the last one.
+    pub(crate) fn scrub(&mut self) -> io::Result<usize> {
+        let Some(current) = self.stored else {
+            return Ok(0);
+        };
+        self.files.files.drop_cache(LogFile::Checkpoint);
+
+        // A new checkpoint has just been read back, and the scrub would otherwise never end.
+        let (scrubbed, position) = self.scrub.take().unwrap_or((current, 0));
+        let bytes = if scrubbed == current { self.read_piece(position)?.len() } else { 0 };
+        self.scrub = (bytes > 0).then_some((current, position + bytes as u64));
+        Ok(bytes)
+    }
+}
+
+impl SegmentLog {
+    /// The checkpoint, if the log has all entries after it.
+    pub(crate) fn usable_checkpoint(&self) -> Option<Checkpoint> {
+        self.checkpoint.get().filter(|checkpoint| self.continues(checkpoint.position))
+    }
+
+    /// Whether the log has all entries after a position.
+    pub(crate) fn continues(&self, position: LogPosition) -> bool {
+        position.offset >= self.start().offset && self.history().epochs.contains(position)
+    }
+
+    /// Whether a state can be built from the files of this replica.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.start().offset == Offset::ZERO || self.usable_checkpoint().is_some()
+    }
+
+    /// Reads the position of the checkpoint, if there is a file. Its name must be durable.
+    pub(crate) fn load_checkpoint(&mut self) -> io::Result<()> {
+        if !self.files.existing.contains(&LogFile::Checkpoint) {
+            return Ok(());
+        }
+        let file = self.checkpoint.files.open();
+        let position = catch_damage(file.and_then(|file| file.read_position()))?;
+        let position = position.inspect_err(|damage| self.checkpoint.on_damaged(damage));
+        self.checkpoint.set(position.ok(), self.files.size(LogFile::Checkpoint)?);
+        Ok(())
+    }
+
+    /// Makes a synced and verified draft the checkpoint. Returns the replaced file, whose blocks
+    /// are freed when it is dropped.
+    pub(crate) fn install_checkpoint(
+        &mut self,
+        draft: &Draft,
+        epochs: &Epochs,
+    ) -> io::Result<Option<CheckpointFile>> {
+        // A crash must not leave the log shorter than its checkpoint.
+        self.sync()?;
+        self.keep_checkpoint_outside(epochs)?;
+
+        let replaced = self.checkpoint.files.open().ok();
+        let renamed =
+            self.files.vfs.rename(&draft.file.path, &self.files.path(LogFile::Checkpoint));
+        renamed.map_err(|error| classify(&draft.file.path, error))?;
+        self.files.existing.insert(LogFile::Checkpoint);
+
+        // No trim may rely on the new file before its name is durable.
+        let synced = self.files.sync_directory();
+        self.checkpoint.set(synced.is_ok().then(|| epochs.end()), draft.bytes());
+        synced.map(|()| replaced)
+    }
+
+    /// A checkpoint with entries that are lost is [kept](super::kept) like those entries.
+    fn keep_checkpoint_outside(&mut self, epochs: &Epochs) -> io::Result<()> {
+        if self.checkpoint.get().is_none_or(|old| epochs.contains(old.position)) {
+            return Ok(());
+        }
+        self.note_kept_files(LogPosition::default());
+        self.files.keep(LogFile::Checkpoint)?;
+        self.checkpoint.set(None, 0);
+        self.measure_other_files()
+    }
+
+    pub(crate) fn remove_checkpoint(&mut self) -> io::Result<()> {
+        self.keep_checkpoint_outside(&self.history().epochs.clone())?;
+        self.files.remove(LogFile::Checkpoint)?;
+        self.checkpoint.set(None, 0);
+        Ok(())
+    }
+
+    /// Continues the log at its checkpoint, if that has a later epoch, or more of the same epoch.
+    pub(crate) fn skip_to_checkpoint(&mut self) -> io::Result<()> {
+        let file = self.checkpoint.files.open();
+        let Ok(history) = catch_damage(file.and_then(|file| Ok(file.read(&|| Ok(()))?.0)))? else {
+            return Ok(());
+        };
+        let position = history.end();
+        let end = self.history().end();
+        if (position.last_epoch, position.offset) > (end.last_epoch, end.offset) {
+            self.set_next_history(history);
+            self.reset(position)?;
+        }
+        Ok(())
+    }
+}
