@@ -15,7 +15,7 @@ use quorate_broker::replicas::{
 use quorate_types::{Backoff, ErrorCode, MonoTime, Offset};
 
 use crate::history::LogHistory;
-use crate::log::SegmentLog;
+use crate::log::{Proof, SegmentLog};
 use crate::messages::{Body, Fetch, FollowerState, Peer, entry_bytes};
 use crate::round::Round;
 use crate::writers::time_of_write;
@@ -193,8 +193,8 @@ fn begin_at_start_of_leader(
     // Entries that the leader has never had must not expire, but be kept.
     let offset = replica.high_watermark();
     let committed = LogPosition { offset, last_epoch: replica.log().epoch_at(offset - 1) };
-    if history.epochs.contains(committed) {
-        replica.trim(offset)?;
+    if let Some(proof) = Proof::contained(&history.epochs, committed) {
+        proof.trim(replica, offset)?;
     }
     replica.install_snapshot(needed, needed.position(), |log| {
         log.set_next_history(history);

@@ -25,7 +25,7 @@ use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_metadata::ConfigValues;
 use quorate_types::{Backoff, ErrorCode, MonoTime, Offset, WallTime};
 
-use crate::log::{SegmentLimits, SegmentLog};
+use crate::log::{Proof, SegmentLimits, SegmentLog};
 use crate::round::Round;
 
 /// Rule 1: the segments in a retention, and the least size and span of one.
@@ -146,9 +146,9 @@ impl Retention {
         let is_rewriting = self.may_need_rewrite && !lacks_clock && log.start().offset < limit;
 
         if by_size.is_some() || is_expiring || is_rewriting || self.backoff.is_some() {
-            if !may_trim(replica, round) {
+            let Some(proof) = prove_due(replica, round) else {
                 return;
-            }
+            };
             if let Some(at) =
                 self.backoff.as_ref().map(Backoff::retry_at).filter(|at| round.now < *at)
             {
@@ -157,7 +157,7 @@ impl Retention {
             if !round.is_in_job() {
                 return round.request_job();
             }
-            if self.trim(replica, limit, by_size, is_rewriting, round).is_err() {
+            if self.trim(replica, (limit, proof), by_size, is_rewriting, round).is_err() {
                 let backoff =
                     self.backoff.get_or_insert(Backoff::new(RETRY_DELAY, MAX_RETRY_DELAY));
                 backoff.on_failure(round.now);
@@ -173,28 +173,28 @@ impl Retention {
     fn trim(
         &mut self,
         replica: &mut Replica,
-        limit: Offset,
+        (limit, proof): (Offset, Proof),
         by_size: Option<Offset>,
         is_rewriting: bool,
         round: &Round,
     ) -> Result<(), ErrorCode> {
         // A trim that has failed may have excluded segments, and left their files.
         if self.backoff.is_some() {
-            replica.call_log(SegmentLog::delete_excluded_segments)?;
+            replica.call_log(|log| log.delete_excluded_segments(proof))?;
         }
 
         let by_time = replica.call_log(|log| self.start_for_time(log, limit, round));
         if let Some(start) = by_size.max(by_time.unwrap_or_default()) {
             assert!(start <= limit, "an uncommitted or unsaved entry would expire");
-            replica.trim(start)?;
+            proof.trim(replica, start)?;
         }
         by_time?;
 
         if is_rewriting {
             let (bytes, cutoff) = (self.settings.retention_bytes, self.cutoff(round));
             if let Some(plan) = replica.call_log(|log| log.plan_rewrite(bytes, cutoff, limit))? {
-                replica.trim(plan.start())?;
-                replica.call_log(|log| log.rewrite(plan))?;
+                proof.trim(replica, plan.start())?;
+                replica.call_log(|log| log.rewrite(plan, proof))?;
                 self.next_expiry = round.now;
             }
             self.may_need_rewrite = false;
@@ -264,27 +264,37 @@ impl Retention {
         }
 
         // Kafka's controllers confirm no time, and the age then begins anew with each process.
-        let stored_age =
-            round.confirmed.zip(log.kept_since()).map(|(now, since)| now.0.saturating_sub(since.0));
+        let stored_age = round
+            .confirmed
+            .zip(log.watermark.get().kept_since)
+            .map(|(now, since)| now.0.saturating_sub(since.0));
         let is_old = round.now.since(cut.noticed_at) >= MAX_KEPT_AGE
             || stored_age >= Some(MAX_KEPT_AGE.as_millis() as i64);
         let have_expired = (self.settings.retention_bytes.is_some()
             && cut.before < log.start().offset)
-            || log.kept_since().is_some_and(|since| Some(since) <= self.cutoff(round));
-        let have_expired = have_expired && may_trim(replica, round);
+            || log
+                .watermark
+                .get()
+                .kept_since
+                .is_some_and(|since| Some(since) <= self.cutoff(round));
+        let due = have_expired.then(|| prove_due(replica, round)).flatten();
         self.report_loss(replica, is_old, round);
 
-        if !have_expired && !replica.log().are_kept_files_needless(is_old) {
+        let Some(proof) = due.or(Proof::needless(replica.log(), is_old)) else {
             return;
-        }
+        };
         if !round.is_in_job() {
             return round.request_job();
         }
-        let _ = replica.call_log(|log| log.delete_kept_files(have_expired));
+        let _ = replica.call_log(|log| {
+            log.files.delete_kept(proof)?;
+            due.map_or(Ok(()), |due| log.files.delete_strays(due))?;
+            log.measure_other_files()
+        });
     }
 
     fn report_loss(&mut self, replica: &mut Replica, is_old: bool, round: &mut Round) {
-        if !replica.log().has_losses() {
+        if !replica.log().files.has_losses() {
             return;
         }
         if self.next_loss_check <= round.now {
@@ -301,10 +311,10 @@ impl Retention {
 }
 
 /// Rule 7. A refusal sets the timer for the next attempt.
-fn may_trim(replica: &Replica, round: &mut Round) -> bool {
-    let may_trim = StoreLink(replica.directory()).may_trim(round.now);
-    if !may_trim {
+fn prove_due(replica: &Replica, round: &mut Round) -> Option<Proof> {
+    let proof = Proof::due(replica.directory(), round.now);
+    if proof.is_none() {
         round.wake_at(round.now + RETRY_DELAY);
     }
-    may_trim
+    proof
 }

@@ -19,7 +19,7 @@ use quorate_types::{DirectoryId, DiskSpace};
 
 use crate::hosted::{HostedReplica, HostedReplicas};
 use crate::io_errors::{catch_damage, fails_directory};
-use crate::log::{Journal, LogFile, LogFiles, SegmentLog, parse_journal_name, parse_stray};
+use crate::log::{Journal, LogFile, LogFiles, Proof, SegmentLog, parse_journal_name, parse_stray};
 use crate::replica::StoreReplica;
 use crate::round::Round;
 use crate::state::ReplicaState;
@@ -360,12 +360,14 @@ impl ReplicaStorage for StoreStorage {
             return Ok(());
         }
 
-        if reason == RemovalReason::Moved {
-            files.quarantine_lost_entries()?;
+        // The kept bytes of a loss may be the last copy of its entries.
+        if reason == RemovalReason::Moved && files.has_losses() {
+            files.quarantine_kept()?;
         }
-        files.remove_all(reason == RemovalReason::Unknown)?;
-        if reason == RemovalReason::Deleted {
-            files.remove_strays()?;
+        let proof = Proof::unassigned(reason);
+        files.remove_all(proof)?;
+        if let Some(proof) = proof.filter(|_| reason == RemovalReason::Deleted) {
+            files.delete_strays(proof)?;
         }
         self.put_files(directory, files);
 

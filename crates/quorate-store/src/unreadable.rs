@@ -80,9 +80,10 @@ pub(crate) fn check_disk_reads(vfs: &dyn Vfs, path: &Path) -> io::Result<()> {
 
 /// Renames a file so that nothing uses it any more, and returns the new name. The caller syncs the
 /// directory.
-pub(crate) fn quarantine(vfs: &dyn Vfs, path: &Path) -> io::Result<String> {
+pub(crate) fn quarantine(vfs: &dyn Vfs, path: &Path, cause: &str) -> io::Result<String> {
     let mut paths = (1u64..).map(|number| path.with_added_extension(format!("{number}.stray")));
     let unused = paths.find(|path| !vfs.exists(path)).unwrap_or_default();
     vfs.rename(path, &unused).map_err(|error| classify(path, error))?;
+    tracing::warn!("{} {cause}, and is kept as {}", path.display(), unused.display());
     Ok(unused.file_name().unwrap_or_default().to_string_lossy().into())
 }

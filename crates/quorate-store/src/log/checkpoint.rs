@@ -139,6 +139,8 @@ impl CheckpointFile {
         &'a self,
         on_progress: OnProgress<'a>,
     ) -> io::Result<(LogHistory, Bytes, CheckpointReader<'a>)> {
+        // A trim relies on this read, so it must not come from the page cache.
+        self.file.drop_cache();
         let (position, mut reader) = self.begin(on_progress)?;
         let history = LogHistory::decode(reader.read_sized()?).ok();
         let history = history.filter(|history| history.end() == position);
@@ -222,11 +224,8 @@ impl Draft {
         Ok(())
     }
 
-    /// The verification then reads the device.
     pub(crate) fn sync(&self) -> io::Result<()> {
-        self.file.file.sync().map_err(|error| classify(&self.file.path, error))?;
-        self.file.file.drop_cache();
-        Ok(())
+        self.file.file.sync().map_err(|error| classify(&self.file.path, error))
     }
 
     /// Writes a whole checkpoint.

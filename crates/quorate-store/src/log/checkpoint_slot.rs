@@ -10,7 +10,8 @@ use quorate_types::Offset;
 
 use super::checkpoint::STORED_BLOCK_BYTES;
 use super::{
-    Checkpoint, CheckpointFile, CheckpointFiles, Draft, LogFile, LogFiles, LogSizes, SegmentLog,
+    Checkpoint, CheckpointFile, CheckpointFiles, Draft, LogFile, LogFiles, LogSizes, Proof,
+    SegmentLog,
 };
 use crate::epochs::Epochs;
 use crate::io_errors::{catch_damage, classify, is_damage};
@@ -21,6 +22,8 @@ pub(crate) struct CheckpointSlot {
     pub files: CheckpointFiles,
     /// `None` also if the file is known to be damaged.
     stored: Option<Checkpoint>,
+    /// Whether this process has restored a state from the file.
+    pub is_verified: bool,
     /// The checkpoint that the scrub reads, and the position of its next piece.
     scrub: Option<(Checkpoint, u64)>,
 }
@@ -28,7 +31,12 @@ pub(crate) struct CheckpointSlot {
 impl CheckpointSlot {
     pub(super) fn new(of_log: &LogFiles, sizes: Arc<LogSizes>) -> CheckpointSlot {
         let files = LogFiles::new(of_log.vfs.clone(), &of_log.directory, of_log.partition);
-        CheckpointSlot { files: CheckpointFiles { files, sizes }, stored: None, scrub: None }
+        CheckpointSlot {
+            files: CheckpointFiles { files, sizes },
+            stored: None,
+            is_verified: false,
+            scrub: None,
+        }
     }
 
     pub(crate) fn get(&self) -> Option<Checkpoint> {
@@ -38,6 +46,7 @@ impl CheckpointSlot {
     /// Takes the length of a new file, and its position unless that is unknown.
     fn set(&mut self, position: Option<LogPosition>, bytes: u64) {
         self.files.sizes.checkpoint.store(bytes, Ordering::Relaxed);
+        self.is_verified = false;
         self.stored = position.map(|position| Checkpoint { position, bytes });
     }
 
@@ -115,7 +124,9 @@ impl SegmentLog {
     ) -> io::Result<Option<CheckpointFile>> {
         // A crash must not leave the log shorter than its checkpoint.
         self.sync()?;
-        self.keep_checkpoint_outside(epochs)?;
+        if self.checkpoint.get().is_some_and(|old| !epochs.contains(old.position)) {
+            self.remove_checkpoint(epochs)?;
+        }
 
         let replaced = self.checkpoint.files.open().ok();
         let renamed =
@@ -126,25 +137,21 @@ impl SegmentLog {
         // No trim may rely on the new file before its name is durable.
         let synced = self.files.sync_directory();
         self.checkpoint.set(synced.is_ok().then(|| epochs.end()), draft.bytes());
+        self.checkpoint.is_verified = true;
         synced.map(|()| replaced)
     }
 
-    /// A checkpoint with entries that are lost is [kept](super::kept) like those entries.
-    fn keep_checkpoint_outside(&mut self, epochs: &Epochs) -> io::Result<()> {
-        if self.checkpoint.get().is_none_or(|old| epochs.contains(old.position)) {
-            return Ok(());
+    /// Deletes the checkpoint if `epochs` contain it. One with entries that are lost is
+    /// [kept](super::kept) like those entries.
+    pub(crate) fn remove_checkpoint(&mut self, epochs: &Epochs) -> io::Result<()> {
+        let proof = self.checkpoint.get().and_then(|old| Proof::contained(epochs, old.position));
+        if proof.is_none() {
+            self.note_kept_files(LogPosition::default());
         }
-        self.note_kept_files(LogPosition::default());
-        self.files.keep(LogFile::Checkpoint)?;
+        self.files.delete_or_keep(LogFile::Checkpoint, proof)?;
         self.checkpoint.set(None, 0);
+        self.files.sync_directory()?;
         self.measure_other_files()
-    }
-
-    pub(crate) fn remove_checkpoint(&mut self) -> io::Result<()> {
-        self.keep_checkpoint_outside(&self.history().epochs.clone())?;
-        self.files.remove(LogFile::Checkpoint)?;
-        self.checkpoint.set(None, 0);
-        Ok(())
     }
 
     /// Continues the log at its checkpoint, if that has a later epoch, or more of the same epoch.

@@ -29,9 +29,10 @@ use quorate_types::{LeaderEpoch, Offset, TopicId, Uuid};
 
 use super::losses::Loss;
 use super::records::RecordReader;
+use super::removal::Proof;
 use crate::codec::PutField;
 use crate::io_errors::{catch_damage, classify, lacks_descriptor};
-use crate::unreadable::{MAX_BYTES, Readable, check_disk_reads, quarantine, read_readable};
+use crate::unreadable::{check_disk_reads, read_readable};
 use crate::watermarks;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,6 +82,11 @@ impl LogFile {
             _ => return None,
         };
         (file.name(partition) == name).then_some((partition, file))
+    }
+
+    /// Whether only a [`Proof`] lets the file go.
+    pub(super) fn has_entries(self) -> bool {
+        matches!(self, LogFile::Segment(_) | LogFile::Checkpoint | LogFile::Kept(..))
     }
 
     fn name(self, partition: PartitionId) -> String {
@@ -239,7 +245,7 @@ impl LogFiles {
         let created = self.open(file, OpenMode::Truncate)?;
         self.existing.insert(file);
         if let Err(error) = created.write_at(0, bytes) {
-            self.remove(file)?;
+            self.delete(file, Proof::NEVER_SYNCED)?;
             return Err(self.error(file, error));
         }
         Ok(created)
@@ -248,16 +254,6 @@ impl LogFiles {
     /// Creates a file and syncs it, but not its name.
     pub(super) fn create_durably(&mut self, file: LogFile, bytes: &[u8]) -> io::Result<()> {
         self.create(file, bytes)?.sync().map_err(|error| self.failure(file, error))
-    }
-
-    pub(super) fn remove(&mut self, file: LogFile) -> io::Result<()> {
-        match self.vfs.remove(&self.path(file)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.error(file, error)),
-            _ => {
-                self.existing.remove(&file);
-                Ok(())
-            }
-        }
     }
 
     pub(super) fn rename(&mut self, from: LogFile, to: LogFile) -> io::Result<()> {
@@ -270,13 +266,6 @@ impl LogFiles {
 
     pub(super) fn sync(&self, file: LogFile) -> io::Result<()> {
         self.open(file, OpenMode::Write)?.sync().map_err(|error| self.failure(file, error))
-    }
-
-    /// Durably shortens a file.
-    pub(super) fn truncate(&self, file: LogFile, bytes: u64) -> io::Result<()> {
-        let opened = self.open(file, OpenMode::Write)?;
-        let result = opened.truncate(bytes).and_then(|()| opened.sync());
-        result.map_err(|error| self.failure(file, error))
     }
 
     /// Durably leaves this range as the only one.
@@ -321,30 +310,6 @@ impl LogFiles {
         Ok(())
     }
 
-    /// Durably replaces a file by a copy that has `bytes` at `position`.
-    fn move_to_new_blocks(&mut self, name: LogFile, position: u64, bytes: &[u8]) -> io::Result<()> {
-        let (vfs, path) = (self.vfs.clone(), self.path(name));
-        let mut before = read_readable(&*vfs, &path, 0..position)?;
-        let after = read_readable(&*vfs, &path, position + bytes.len() as u64..u64::MAX)?;
-        before.bytes.resize(position as usize, 0);
-
-        let copy = path.with_added_extension("tmp");
-        let file = vfs.open(&copy, OpenMode::Truncate).map_err(|error| classify(&copy, error))?;
-        let written = file.write_at(0, &[&before.bytes, bytes, &after.bytes].concat());
-        if let Err(error) = written.and_then(|()| file.sync()) {
-            let _ = vfs.remove(&copy);
-            return Err(classify(&copy, error));
-        }
-
-        if before.has_lost_blocks || after.has_lost_blocks {
-            let stray = quarantine(&*vfs, &path)?;
-            tracing::warn!("{} has unreadable blocks, and is kept as {stray}", path.display());
-            self.strays.insert(stray);
-        }
-        vfs.rename(&copy, &path).map_err(|error| self.failure(name, error))?;
-        self.sync_directory()
-    }
-
     /// Restores the header of the first segment from its copy, or else that copy from the header.
     pub(super) fn mirror_first_header(&mut self, first: u64) -> io::Result<()> {
         let copies = self.existing.range(LogFile::Header(0)..=LogFile::Header(u64::MAX)).copied();
@@ -370,115 +335,15 @@ impl LogFiles {
         }
     }
 
-    fn unused_kept_file(&self, number: u64) -> LogFile {
-        let mut names = (1..).map(|count| LogFile::Kept(number, count));
-        names.find(|name| !self.existing.contains(name)).expect("a set is finite")
-    }
-
-    /// Takes a whole segment or the checkpoint out of the log.
-    pub(super) fn keep(&mut self, name: LogFile) -> io::Result<()> {
-        let number = if let LogFile::Segment(number) = name { number } else { 0 };
-        if !self.vfs.exists(&self.path(name)) {
-            return self.remove(name);
-        }
-        self.rename(name, self.unused_kept_file(number))
-    }
-
-    /// Durably copies the bytes of a segment from a position on, if the disk has room for them.
-    /// Fails if it cannot tell what they are.
-    pub(super) fn keep_bytes(&mut self, number: u64, position: u64) -> io::Result<()> {
-        let (name, kept) = (LogFile::Segment(number), self.unused_kept_file(number));
-        let path = self.path(name);
-        let read = catch_damage(read_readable(&*self.vfs, &path, position..position + MAX_BYTES))?;
-
-        let result = read.and_then(|Readable { bytes, has_lost_blocks }| {
-            if has_lost_blocks {
-                return self.move_to_new_blocks(name, position, &[]);
-            }
-            if bytes.iter().all(|byte| *byte == 0) {
-                return Ok(());
-            }
-
-            let space = self.vfs.space(&self.directory)?;
-            let needed = bytes.len() as u64;
-            if space.is_some_and(|it| it.available_bytes < needed + it.min_available_bytes()) {
-                return Err(io::ErrorKind::StorageFull.into());
-            }
-            self.create(kept, &bytes)?.sync()?;
-            tracing::warn!(
-                "{needed} bytes that are cut from a log are in {}",
-                self.path(kept).display()
-            );
-            self.sync_directory()
-        });
-        if let Err(error) = result {
-            tracing::warn!("the bytes that are cut from {} are not kept: {error}", path.display());
-        }
-        Ok(())
-    }
-
     /// Fails for now if a segment is unreadable because the whole disk is.
     pub(super) fn check_reads(&self, number: u64) -> io::Result<()> {
         let path = self.path(LogFile::Segment(number));
         catch_damage(read_readable(&*self.vfs, &path, 0..u64::MAX)).map(drop)
     }
 
-    fn quarantine(&mut self, file: LogFile) -> io::Result<()> {
-        if self.vfs.exists(&self.path(file)) {
-            self.strays.insert(quarantine(&*self.vfs, &self.path(file))?);
-        }
-        self.existing.remove(&file);
-        Ok(())
-    }
-
     /// The size of the quarantined files. An operator may have deleted some.
     pub(crate) fn stray_bytes(&self) -> io::Result<u64> {
         self.strays.iter().map(|name| self.vfs.file_size(&self.directory.join(name))).sum()
-    }
-
-    /// Durably deletes the quarantined files.
-    pub(crate) fn remove_strays(&mut self) -> io::Result<()> {
-        if self.strays.is_empty() {
-            return Ok(());
-        }
-        for path in self.strays.iter().map(|name| self.directory.join(name)) {
-            if self.vfs.exists(&path) {
-                self.vfs.remove(&path).map_err(|error| classify(&path, error))?;
-            }
-        }
-        self.strays.clear();
-        self.sync_directory()
-    }
-
-    /// The kept bytes of a loss may be the last copy of its entries.
-    pub(crate) fn quarantine_lost_entries(&mut self) -> io::Result<()> {
-        if self.losses().next().is_some() { self.quarantine_kept() } else { Ok(()) }
-    }
-
-    pub(super) fn quarantine_kept(&mut self) -> io::Result<()> {
-        self.kept().into_iter().try_for_each(|file| self.quarantine(file))
-    }
-
-    /// Durably deletes or quarantines all files. The range goes after the segments, so what a crash
-    /// leaves of a long log is damaged, and never a log that passes for complete.
-    pub(crate) fn remove_all(&mut self, keeps_bytes: bool) -> io::Result<()> {
-        if self.existing.is_empty() {
-            return Ok(());
-        }
-        for file in self.existing.clone() {
-            match file {
-                LogFile::Segment(_)
-                | LogFile::Range(..)
-                | LogFile::Checkpoint
-                | LogFile::Kept(..)
-                    if keeps_bytes =>
-                {
-                    self.quarantine(file)?
-                }
-                _ => self.remove(file)?,
-            }
-        }
-        self.sync_directory()
     }
 
     pub(crate) fn sync_directory(&self) -> io::Result<()> {

@@ -19,6 +19,12 @@ pub(crate) struct Loss {
     pub last_epoch: LeaderEpoch,
 }
 
+impl Loss {
+    pub(super) fn end_position(self) -> LogPosition {
+        LogPosition { offset: self.end, last_epoch: Some(self.last_epoch) }
+    }
+}
+
 impl LogFiles {
     pub(super) fn losses(&self) -> impl Iterator<Item = Loss> {
         let files = self.existing.iter().chain(&self.unstored_losses);
@@ -33,25 +39,24 @@ impl LogFiles {
             }
         }
     }
-}
 
-impl SegmentLog {
-    /// Precedes the fall of the watermark, if the log gives up its entries from an offset on.
-    pub(super) fn note_loss(&mut self, from: Offset) {
-        let LogPosition { offset: end, last_epoch } = self.watermark.end();
+    /// Precedes the fall of a watermark, if the log gives up its entries from an offset on.
+    pub(super) fn note_loss(&mut self, from: Offset, watermark: LogPosition) {
+        let LogPosition { offset: end, last_epoch } = watermark;
         if let Some(last_epoch) = last_epoch.filter(|_| from < end) {
-            self.files.unstored_losses.insert(LogFile::Lost(Loss { from, end, last_epoch }));
-            self.files.store_losses();
+            self.unstored_losses.insert(LogFile::Lost(Loss { from, end, last_epoch }));
+            self.store_losses();
         }
     }
 
     pub(crate) fn has_losses(&self) -> bool {
-        self.files.losses().next().is_some()
+        self.losses().next().is_some()
     }
+}
 
+impl SegmentLog {
     fn has_regained(&self, loss: Loss) -> bool {
-        let position = LogPosition { offset: loss.end, last_epoch: Some(loss.last_epoch) };
-        self.history().epochs.contains(position)
+        self.history().epochs.contains(loss.end_position())
     }
 
     /// The first loss of a log that is no longer being repaired.

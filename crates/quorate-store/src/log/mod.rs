@@ -12,7 +12,8 @@
 //!
 //! A file is open only during a read, or while it has unsynced bytes. [`recovery`] opens a log,
 //! [`mending`] fills its [`holes`], and [`trimming`] chooses its [`segments`]. A [`checkpoint`] may
-//! lie beside it. The [`journal`] may stand in for the last bytes of a segment.
+//! lie beside it. The [`journal`] may stand in for the last bytes of a segment. Only [`removal`]
+//! destroys entries.
 
 mod checkpoint;
 mod checkpoint_slot;
@@ -24,6 +25,7 @@ mod losses;
 mod mending;
 mod records;
 mod recovery;
+mod removal;
 mod scan;
 mod segments;
 mod sync;
@@ -49,6 +51,7 @@ pub(crate) use self::journal::{Appended, Journal, JournalFile, parse_journal_nam
 pub(crate) use self::mending::Supply;
 use self::records::{ENTRY_OVERHEAD, INDEX_INTERVAL, RecordReader, SegmentHeader, SegmentIndex};
 use self::recovery::Rest;
+pub(crate) use self::removal::Proof;
 use self::scan::{Scan, Segment};
 use self::segments::Segments;
 use self::sync::UnsyncedFile;
@@ -216,7 +219,7 @@ impl SegmentLog {
 
     /// Rule 6.
     fn lower_watermark(&mut self, end: Offset) -> io::Result<()> {
-        self.note_loss(end.max(self.start().offset));
+        self.files.note_loss(end.max(self.start().offset), self.watermark.end());
         let committed = self.history().epochs.up_to(end, MAX_EPOCHS);
         self.watermark.update_durably(|watermark| watermark.committed = committed)
     }
@@ -376,7 +379,7 @@ impl SegmentLog {
         Ok(())
     }
 
-    pub(crate) fn delete_excluded_segments(&mut self) -> io::Result<()> {
+    pub(crate) fn delete_excluded_segments(&mut self, proof: Proof) -> io::Result<()> {
         // No flush must write to the segment while a mended header moves it to a new file.
         // A trim must work on a full disk, but a failed sync has cut the file.
         if self.segments.finished.is_empty()
@@ -388,23 +391,25 @@ impl SegmentLog {
 
         // The first copy shares the sync of the directory. The second one is for a full disk.
         self.files.mirror_first_header(self.segments.first().number)?;
-        self.remove_excluded_segments(false)?;
+        self.remove_excluded_segments(Some(proof))?;
         self.files.mirror_first_header(self.segments.first().number)
     }
 
-    /// Rule 2. Makes the range durable, and deletes or keeps the segments outside it.
-    fn remove_excluded_segments(&mut self, keeps_bytes: bool) -> io::Result<()> {
+    fn excluded_segments(&self) -> Vec<u64> {
         let mut excluded = self.files.segment_numbers();
         excluded.retain(|number| !self.segments.numbers().contains(number));
-        if excluded.is_empty() {
-            return Ok(());
-        }
+        excluded
+    }
 
-        self.files.sync_directory()?;
-        excluded.into_iter().try_for_each(|number| match keeps_bytes {
-            true => self.files.keep(LogFile::Segment(number)),
-            false => self.files.remove(LogFile::Segment(number)),
-        })
+    /// Rule 2. Makes the range durable, and deletes or keeps the segments outside it.
+    fn remove_excluded_segments(&mut self, proof: Option<Proof>) -> io::Result<()> {
+        let excluded = self.excluded_segments();
+        if !excluded.is_empty() {
+            self.files.sync_directory()?;
+        }
+        excluded
+            .into_iter()
+            .try_for_each(|it| self.files.delete_or_keep(LogFile::Segment(it), proof))
     }
 
     /// An entry of `segment` at or before `offset`, and its position.
@@ -564,17 +569,11 @@ impl ReplicaLog for SegmentLog {
         });
         let tail = scan.map_err(|error| self.holes.note(segment.number, error))?;
 
-        // After a crash, the watermark may not show all that is committed.
-        let cuts_commits = end < self.watermark.end().offset;
-        let keeps_bytes = cuts_commits || self.trust() != LogTrust::Intact;
-        if keeps_bytes {
-            self.note_kept_files(LogPosition::default());
-            self.files.keep_bytes(segment.number, tail.bytes)?;
-        }
-        if cuts_commits {
+        let proof = Proof::uncommitted(self, &tail.history.epochs);
+        let for_cut = proof.map_or_else(|| self.keep_bytes(&tail, LogPosition::default()), Ok)?;
+        if end < self.watermark.end().offset {
             self.lower_watermark(end)?;
         }
-
         self.remove_summary()?;
 
         // The log changes from here on, so no error is temporary. Rule 4.
@@ -586,16 +585,13 @@ impl ReplicaLog for SegmentLog {
             }
             if segment.number < self.segments.tail.number {
                 self.set_range(self.segments.first().number, segment.number)?;
-                self.segments.finished.retain(|finished| finished.number < segment.number);
-                self.segments.tail.number = segment.number;
-                self.segments.tail.bytes = segment.bytes;
-                self.remove_excluded_segments(keeps_bytes)?;
             }
-            self.files.truncate(LogFile::Segment(segment.number), tail.bytes)
+            self.segments.end_with(tail.clone());
+            self.remove_excluded_segments(proof)?;
+            self.files.truncate(segment.number, tail.bytes, for_cut)
         };
         change().map_err(io::Error::other)?;
 
-        self.segments.tail = tail;
         self.synced_end = self.end();
         self.sizes.unsynced.store(0, Ordering::Relaxed);
         self.holes.search_again();
@@ -627,7 +623,7 @@ impl ReplicaLog for SegmentLog {
             self.segments.finished.retain(|segment| segment.number >= first);
             self.on_segments_changed();
         }
-        self.delete_excluded_segments()
+        self.delete_excluded_segments(Proof::TRIMMED)
     }
 
     fn reset(&mut self, start: LogPosition) -> io::Result<()> {
@@ -635,13 +631,16 @@ impl ReplicaLog for SegmentLog {
         let history = history.unwrap_or_else(|| LogHistory::before(start));
 
         // Usually the leader has only trimmed the entries that this log drops.
-        let cuts_commits = !history.epochs.contains(self.watermark.end());
-        if cuts_commits {
-            self.lower_watermark(Offset::ZERO)?;
+        let proof = Proof::contained(&history.epochs, self.history().end())
+            .or(Proof::uncommitted(self, &history.epochs));
+        if proof.is_none() {
             self.note_kept_files(LogPosition::default());
         }
+        if !history.epochs.contains(self.watermark.end()) {
+            self.lower_watermark(Offset::ZERO)?;
+        }
         self.begin_segment(history, self.segments.tail.number + 1)?;
-        let removed = self.remove_excluded_segments(cuts_commits);
+        let removed = self.remove_excluded_segments(proof);
         removed.and_then(|()| self.measure_other_files()).map_err(io::Error::other)?;
 
         // The reset is done, and the next start makes the copy if this attempt fails.

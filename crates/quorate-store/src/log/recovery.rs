@@ -20,7 +20,7 @@ use quorate_types::Offset;
 
 use super::scan::{BadRecord, Scan};
 use super::segments::{Depth, Segments};
-use super::{CheckpointSlot, LogFile, LogFiles, LogSizes, SegmentLimits, SegmentLog};
+use super::{CheckpointSlot, LogFile, LogFiles, LogSizes, Proof, SegmentLimits, SegmentLog};
 use crate::epochs::Epochs;
 use crate::io_errors::catch_damage;
 use crate::watermarks::WatermarkSlot;
@@ -160,12 +160,26 @@ impl SegmentLog {
         };
         self.on_segments_changed();
         if self.rest.is_none() {
-            self.remove_excluded_segments(false)?;
+            self.remove_left_over_segments()?;
         } else if self.synced_end < self.end() {
             self.files.sync(LogFile::Segment(self.segments.tail.number))?;
             self.synced_end = self.end();
         }
         self.measure_other_files()
+    }
+
+    /// A crash has interrupted a trim or a new segment, but perhaps also a cut that keeps its bytes.
+    fn remove_left_over_segments(&mut self) -> io::Result<()> {
+        for run in self.excluded_segments().chunk_by(|number, next| number + 1 == *next) {
+            let proof = Proof::left_over(self, run[run.len() - 1])?;
+            if proof.is_none() {
+                self.note_kept_files(LogPosition::default());
+            }
+            self.files.sync_directory()?;
+            run.iter()
+                .try_for_each(|it| self.files.delete_or_keep(LogFile::Segment(*it), proof))?;
+        }
+        Ok(())
     }
 
     /// Sets the segments to the readable prefix, and returns what has ended it.
@@ -202,7 +216,8 @@ impl SegmentLog {
         // A log that contradicts its watermark does not know where the two have parted.
         let epochs = &self.history().epochs;
         let is_contradicted = self.watermark.get().committed.agrees_with(epochs) == Some(false);
-        self.note_loss(if is_contradicted { self.start().offset } else { self.end() });
+        self.files
+            .note_loss(if is_contradicted { self.start().offset } else { self.end() }, committed);
 
         // The next start would otherwise find a log that agrees with its watermark.
         let first = self.segments.first().number;
@@ -217,7 +232,7 @@ impl SegmentLog {
         self.note_kept_files(kept_until);
         for number in self.files.segment_numbers() {
             if number > self.segments.tail.number {
-                self.files.keep(LogFile::Segment(number))?;
+                self.files.delete_or_keep(LogFile::Segment(number), None)?;
             }
         }
         if self.files.range().is_some() {
@@ -231,11 +246,10 @@ impl SegmentLog {
 
     /// Durably shortens the last segment to its readable records, and keeps the other bytes.
     fn cut_last_segment(&mut self, kept_until: LogPosition) -> io::Result<()> {
-        let name = LogFile::Segment(self.segments.tail.number);
-        if self.files.existing.contains(&name) {
-            self.note_kept_files(kept_until);
-            self.files.keep_bytes(self.segments.tail.number, self.segments.tail.bytes)?;
-            self.files.truncate(name, self.segments.tail.bytes)?;
+        let tail = self.segments.tail.clone();
+        if self.files.existing.contains(&LogFile::Segment(tail.number)) {
+            let proof = self.keep_bytes(&tail, kept_until)?;
+            self.files.truncate(tail.number, tail.bytes, proof)?;
         }
         Ok(())
     }
@@ -253,7 +267,7 @@ impl SegmentLog {
         {
             self.files.check_reads(first)?;
             self.note_kept_files(LogPosition::default());
-            self.files.keep(LogFile::Segment(numbers.remove(0)))?;
+            self.files.delete_or_keep(LogFile::Segment(numbers.remove(0)), None)?;
         }
 
         let [first, last] = [numbers.first(), numbers.last()].map(|it| it.copied().unwrap_or(0));

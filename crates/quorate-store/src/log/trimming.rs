@@ -12,7 +12,7 @@ use quorate_types::{Offset, WallTime};
 
 use super::records::{ENTRY_OVERHEAD, put_entry};
 use super::scan::Scan;
-use super::{LogFile, MAX_SEGMENT_BYTES, SegmentLog};
+use super::{LogFile, MAX_SEGMENT_BYTES, Proof, SegmentLog};
 use crate::history::LogHistory;
 use crate::io_errors::Refusal;
 use crate::writers::time_of_write;
@@ -184,7 +184,7 @@ impl SegmentLog {
     }
 
     /// Replaces all segments. The new ones count only when the range names them (crash rule 2).
-    pub(crate) fn rewrite(&mut self, plan: Rewrite) -> io::Result<()> {
+    pub(crate) fn rewrite(&mut self, plan: Rewrite, proof: Proof) -> io::Result<()> {
         self.sync()?;
         self.create_range()?;
         let space = self.files.vfs.space(&self.files.directory).ok().flatten();
@@ -200,7 +200,7 @@ impl SegmentLog {
         });
         let mut segments = match written {
             Ok(segments) => segments,
-            Err(error) => return self.remove_excluded_segments(false).and(Err(error)),
+            Err(error) => return self.remove_excluded_segments(Some(proof)).and(Err(error)),
         };
 
         let tail = segments.pop().expect("a log has a segment");
@@ -208,7 +208,7 @@ impl SegmentLog {
         self.segments.finished = segments.iter().map(Scan::segment).collect();
         self.segments.tail = tail;
         self.on_segments_changed();
-        self.delete_excluded_segments()
+        self.delete_excluded_segments(proof)
     }
 
     /// Only the last of the results has its history.

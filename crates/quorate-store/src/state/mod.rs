@@ -8,9 +8,9 @@
 //!    state is dropped with its unfinished checkpoint.
 //! 2. **A reply or a read waits until the state has reached the request's position,** and that
 //!    position must still be in the log.
-//! 3. **No trim passes the checkpoint.** A follower skips to its leader's start only after it has
-//!    [copied](transfer) the leader's checkpoint, and then fetches all entries that the leader
-//!    keeps.
+//! 3. **No trim passes the checkpoint,** or relies on one that this process has not read. A follower
+//!    skips to its leader's start only after it has [copied](transfer) the leader's checkpoint, and
+//!    then fetches all entries that the leader keeps.
 //! 4. **An incomplete follower stays out of the ISR.** A follower whose state [lags](lag) joins
 //!    only if the leader needs it, or a rolling restart would elect leaders that must first
 //!    restore.
@@ -224,8 +224,10 @@ impl ReplicaState {
         let limit = self.checkpoints.trim_limit(replica, role, &self.restorer.config, round);
         if is_useless && !role.has_commits && replica.directory().is_out_of_space() {
             end
-        } else {
+        } else if replica.log().checkpoint.is_verified {
             limit
+        } else {
+            Offset::ZERO
         }
     }
 
@@ -297,7 +299,8 @@ impl ReplicaState {
     ) {
         (self.phase, self.restore_turn) = (Phase::Missing, None);
         match (result, log) {
-            (Ok(running), _) => {
+            (Ok(running), log) => {
+                log.into_iter().for_each(|log| log.checkpoint.is_verified = true);
                 self.taken = running.position();
                 self.applied = Some(self.taken.offset);
                 self.next_scratch_check = round.now;
@@ -503,7 +506,7 @@ impl ReplicaState {
             if !round.is_in_job() {
                 return round.request_job();
             }
-            let _ = replica.call_log(SegmentLog::remove_checkpoint);
+            let _ = replica.call_log(|log| log.remove_checkpoint(&log.history().epochs.clone()));
         }
     }
 

@@ -71,6 +71,11 @@ impl Cluster {
         self.assign(node, &[]);
     }
 
+    fn trim(&mut self, node: i32, start: i64) {
+        let replicas = self.node(node).storage.replicas();
+        replicas.with_replica(partition(), |replica| replica.trim(Offset(start)).unwrap());
+    }
+
     fn trust(&mut self, node: i32) -> LogTrust {
         self.describe_log(node).trust.unwrap()
     }
@@ -281,8 +286,8 @@ fn a_torn_flush_loses_only_that_flush() {
     assert_eq!((cluster.progress(A).high_watermark.0, cluster.trust(A)), (40, LogTrust::Crashed));
 }
 
-/// A forced election has removed the 20 entries that only node A has had.
-fn with_lost_commits() -> Cluster {
+/// Node B was elected by force, without the 20 entries that only node A has.
+fn diverged(is_trimmed: bool) -> Cluster {
     let mut cluster = Cluster::new(&[A]);
     cluster.node(A).storage.max_segment_bytes = 1000;
     cluster.elect(&[A]);
@@ -293,7 +298,13 @@ fn with_lost_commits() -> Cluster {
     cluster.isolate(A);
     cluster.elect(&[B, C]);
     cluster.commit(B, id(2, 0), "x");
+    cluster.trim(B, is_trimmed.into());
     cluster.blocked.clear();
+    cluster
+}
+
+fn with_lost_commits() -> Cluster {
+    let mut cluster = diverged(false);
     cluster.elect(&[B, C, A]);
     cluster
 }
@@ -350,10 +361,7 @@ fn a_follower_cuts_a_hole_that_its_leader_has_trimmed_and_keeps_the_bytes_while_
     for needs_room in [false, true] {
         let mut cluster = written(1000);
         let directory = cluster.node(B).directory.clone();
-        for node in [A, C] {
-            let replicas = cluster.node(node).storage.replicas();
-            replicas.with_replica(partition(), |replica| replica.trim(Offset(20)).unwrap());
-        }
+        [A, C].into_iter().for_each(|node| cluster.trim(node, 20));
         cluster.damage(B, 9, Fault::Flip);
         cluster.advance(3000);
 
@@ -581,4 +589,42 @@ fn failed_followers_keep_their_logs_and_mend_their_leader() {
         assert_eq!(cluster.read_all(node), Vec::from_iter((0..41).map(text)));
         assert_eq!(cluster.files_named(node, ".stray"), []);
     }
+}
+
+#[test]
+fn a_power_failure_at_any_step_of_a_cut_keeps_the_lost_commits() {
+    for (syncs, is_trimmed) in (0..12).flat_map(|syncs| [(syncs, false), (syncs, true)]) {
+        let mut cluster = diverged(is_trimmed);
+        cluster.node(A).files.fail_syncs(syncs, u64::MAX);
+        cluster.epoch += 1;
+        [B, C].into_iter().for_each(|node| cluster.assign(node, &[B, C, A]));
+        cluster.assign(A, &[B, C]);
+        cluster.advance(10);
+
+        cluster.cut_power(A);
+        cluster.elect(&[B, C, A]);
+        cluster.advance(1000);
+        for number in 0..20 {
+            assert_eq!(cluster.disks_with(&text(number)), [A], "{syncs} {is_trimmed} {number}");
+        }
+    }
+}
+
+#[test]
+fn a_crashed_follower_keeps_the_entries_above_its_watermark_when_it_skips_to_its_leader() {
+    let mut cluster = Cluster::new(&[A, B, C]);
+    cluster.isolate(A);
+    cluster.write(A, id(1, 0), "perhaps committed");
+    cluster.kill(A);
+    cluster.elect(&[B, C]);
+    cluster.commit(B, id(2, 0), "x");
+    cluster.trim(B, 1);
+
+    cluster.blocked.clear();
+    cluster.epoch += 1;
+    [B, C].into_iter().for_each(|node| cluster.assign(node, &[B, C, A]));
+    cluster.assign(A, &[B, C]);
+    cluster.advance(1000);
+    assert_eq!(cluster.progress(A).start, Offset(1));
+    assert_eq!(cluster.disks_with("perhaps committed"), [A]);
 }

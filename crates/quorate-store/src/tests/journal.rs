@@ -251,7 +251,8 @@ fn a_sync_that_fails_during_a_trim_is_reported() {
 
     let replicas = cluster.node(B).storage.replicas();
     let trim = |replica: &mut PartitionReplica<SegmentLog>| {
-        replica.call_log(SegmentLog::delete_excluded_segments)
+        let proof = crate::log::Proof::due(replica.directory(), MonoTime::ZERO).unwrap();
+        replica.call_log(|log| log.delete_excluded_segments(proof))
     };
     assert!(replicas.with_replica(partition(), trim).unwrap().is_err());
     assert_eq!(cluster.entries_after_power_failure(B), ["first", "second"]);

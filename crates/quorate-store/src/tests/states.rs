@@ -408,6 +408,23 @@ fn any_damage_of_a_checkpoint_is_noticed_and_mended() {
 }
 
 #[test]
+fn a_checkpoint_releases_no_entry_before_this_process_has_read_it() {
+    let (mut cluster, programs) = Cluster::with_states(&[A], &[("retention.ms", "-1")]);
+    programs[0].padding.store(2 << 20, Relaxed);
+    cluster.submit_many(A, 6);
+    programs[0].padding.store(0, Relaxed);
+    cluster.node(A).files.flip_below_cache(&checkpoint_path(), 2 << 20).unwrap();
+
+    cluster.cut_power(A);
+    cluster.node(A).are_states_slow = true;
+    cluster.now = cluster.now + Duration::from_hours(30);
+    cluster.configure(&[A], &[]);
+    cluster.heal();
+    cluster.advance(2000);
+    assert_eq!(cluster.letters(A, Freshness::Latest).as_deref(), Ok("xxxxxx"));
+}
+
+#[test]
 fn a_checkpoint_of_a_removed_history_is_kept_aside() {
     let (mut cluster, _) = Cluster::with_states(&[A, B], &[]);
     cluster.submit(A, id(1, 1), "lost");

@@ -29,8 +29,8 @@ use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_metadata::PartitionId;
 use quorate_storage::vfs::{OpenMode, Vfs, replace_file};
 
-pub(crate) use self::pages::{MAX_EPOCHS, ScrubPosition, Watermark};
-use self::pages::{PAGE_BYTES, Page, WATERMARKS_PER_PAGE};
+pub(crate) use self::pages::{MAX_EPOCHS, ScrubPosition};
+use self::pages::{PAGE_BYTES, Page, WATERMARKS_PER_PAGE, Watermark};
 use crate::io_errors::{classify, is_refusal};
 use crate::unreadable::{quarantine, read_readable};
 
@@ -171,8 +171,7 @@ impl Watermarks {
         (0..page_count).for_each(|number| table.on_changed(number));
 
         for path in unreadable {
-            let name = quarantine(&*vfs, path)?;
-            tracing::warn!("{} has unreadable blocks, and is kept as {name}", path.display());
+            quarantine(&*vfs, path, "has unreadable blocks")?;
         }
 
         // A torn flush must not bring a new generation without all the suspects.

@@ -173,9 +173,8 @@ impl Journal {
         Ok(())
     }
 
-    fn quarantine(&self, number: u64, problem: &str) -> io::Result<()> {
-        let name = quarantine(&*self.vfs, &self.path(number))?;
-        tracing::warn!("{} {problem}, and is kept as {name}", self.path(number).display());
+    fn quarantine(&self, number: u64, cause: &str) -> io::Result<()> {
+        quarantine(&*self.vfs, &self.path(number), cause)?;
         sync_directory(&*self.vfs, self.directory.path())
     }
 
