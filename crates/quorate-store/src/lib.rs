@@ -25,7 +25,7 @@
 //! | `round` | collects what one turn of a replica produces |
 //! | `callers` | ends the requests whose time is up |
 //! | `messages` | the protocol between the nodes |
-//! | `log` | stores the entries and the checkpoint, and knows their epochs and writers |
+//! | `log` | stores the entries and the checkpoint, knows their epochs and writers, and removes them only with a proof |
 //! | `watermarks` | stores how far each log is committed, so that a log notices a loss |
 //! | `unreadable` | tells a lost block from a disk that cannot read for a while |
 //!
@@ -58,6 +58,20 @@
 //!     topics, and the broker, which watches the jobs, can hand the partitions over.
 //! 12. **Only the replicas of a partition exchange its entries and checkpoints.** A refusal ends no
 //!     attempt, because the metadata of the refusing node may lag behind a move.
+//!
+//! # Locks
+//!
+//! A thread that holds one of these locks takes only those of a later row:
+//!
+//! | Lock | Held while waiting for the disk |
+//! |---|---|
+//! | a replica | yes |
+//! | the registry of the replicas | no |
+//! | a journal file's `writer`; the watermarks' `stored`; a segment's `synced_bytes` | yes |
+//! | a segment's `written` | yes |
+//! | a journal's `state`; a journal file's `contents`; a segment's `queue`; the watermarks' `table`; a replica's `next_role`; the turns; a task's result | no |
+//!
+//! The broker's locks, such as those behind `StoreLink`, come after all of these.
 //!
 //! # Example
 //!

@@ -14,6 +14,7 @@ use std::io;
 use quorate_broker::replicas::{LogEntry, LogPosition, ReplicaLog};
 use quorate_types::Offset;
 
+use super::records::stored_bytes;
 use super::recovery::Rest;
 use super::scan::Scan;
 use super::segments::stored_end;
@@ -153,7 +154,10 @@ impl SegmentLog {
         for mut scan in scans {
             let end = self.segments.end_of(scan.number);
             let entries = supply.matching(&scan, &self.history().epochs, end);
-            if !entries.is_empty() {
+            if let Some(first) = entries.first() {
+                let end = scan.bytes + entries.iter().map(stored_bytes).sum::<u64>();
+                let segment = self.segments.containing(first.offset);
+                assert!(end <= segment.bytes, "the supplied entries are longer than the lost ones");
                 scan.write(&mut self.files, entries)?;
                 has_mended = true;
             }

@@ -70,6 +70,10 @@ impl SegmentHeader {
     }
 }
 
+pub(super) fn stored_bytes(entry: &LogEntry) -> u64 {
+    (ENTRY_OVERHEAD + entry.data.len()) as u64
+}
+
 pub(super) fn put_entry(bytes: &mut Vec<u8>, entry: &LogEntry, seed: u32) {
     put_record(bytes, seed, |bytes| {
         bytes.put_i64(entry.offset.0);

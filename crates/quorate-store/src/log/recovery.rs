@@ -5,6 +5,7 @@
 //!   unsynced pages.
 //! - Any other bad record, missing file or missing entry is damage. The log then opens as its
 //!   readable prefix, and nothing is cut: its [`Rest`] waits to be [mended](super::mending).
+//!   [`judge`] has the table.
 //! - Earlier segments are read only if their headers or lengths are wrong. Other damage in them is
 //!   found later.
 //! - If an operator has created the file `salvage`, the log begins at its first readable segment,
@@ -33,6 +34,42 @@ pub(super) struct Rest {
     pub last: u64,
     /// Whether another replica's copy of the next entry would help.
     pub is_mendable: bool,
+}
+
+/// What the readable prefix lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Lack {
+    Nothing,
+    /// Entries that the watermark identifies.
+    Commits,
+    /// Its first header, entries of the last clean stop, or the watermark's history.
+    Unknown,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Whole,
+    Torn,
+    Damaged { is_mendable: bool },
+}
+
+/// `may_be_torn` is `None` without a bad record, and true only for readable bytes of the last
+/// segment. A replica that has known of damage does not count as crashed.
+///
+/// | The prefix lacks | Bad record | Last stop | Verdict |
+/// |---|---|---|---|
+/// | commits | any | any | damaged, and other replicas can mend it |
+/// | something unknown | any | any | damaged |
+/// | nothing | none | any | whole |
+/// | nothing | may be torn | a crash | torn |
+/// | nothing | any other | any | damaged |
+fn judge(lack: Lack, may_be_torn: Option<bool>, has_crashed: bool) -> Verdict {
+    match (lack, may_be_torn, has_crashed) {
+        (Lack::Commits, _, _) => Verdict::Damaged { is_mendable: true },
+        (Lack::Nothing, None, _) => Verdict::Whole,
+        (Lack::Nothing, Some(true), true) => Verdict::Torn,
+        (Lack::Unknown | Lack::Nothing, _, _) => Verdict::Damaged { is_mendable: false },
+    }
 }
 
 impl SegmentLog {
@@ -116,33 +153,32 @@ impl SegmentLog {
             && committed_end > self.start().offset;
         let expected_end =
             committed_end.max(summarized_end).max(self.closed_end.unwrap_or_default());
-        if is_contradicted || self.end() < expected_end {
-            let error = bad.map_or_else(
-                || {
-                    let problem = format!("the log lacks entries before offset {expected_end}");
-                    self.files.damage(LogFile::Segment(self.segments.tail.number), problem)
-                },
-                |bad| bad.error,
-            );
-            bad = Some(error.into());
-        }
-
-        // A replica that has known of damage must not take it for a torn write after a crash.
+        let lack = match () {
+            () if is_contradicted || self.segments.tail.number < first => Lack::Unknown,
+            () if self.end() < committed_end => Lack::Commits,
+            () if self.end() < expected_end => Lack::Unknown,
+            () => Lack::Nothing,
+        };
         let is_marked = self.files.existing.contains(&LogFile::Damaged);
-        let is_after_crash =
+        let has_crashed =
             self.closed_end.is_none() && !is_marked && !self.watermark.get().trust.is_suspect();
-        if is_after_crash
-            && self.segments.tail.number == last
-            && bad.as_ref().is_some_and(|it| it.may_be_torn)
-        {
-            bad = None;
-            self.cut_last_segment(LogPosition::default())?;
-        }
+        let may_be_torn =
+            bad.as_ref().map(|bad| bad.may_be_torn && self.segments.tail.number == last);
 
-        let has_first_header = self.segments.tail.number >= first;
-        let is_mendable = has_first_header && !is_contradicted && self.end() < committed_end;
-        self.rest = bad.map(|bad| Rest { cause: bad.error.to_string(), last, is_mendable });
-        if is_marked || (self.rest.is_some() && !is_mendable) {
+        let verdict = judge(lack, may_be_torn, has_crashed);
+        self.rest = match verdict {
+            Verdict::Whole => None,
+            Verdict::Torn => self.cut_last_segment(LogPosition::default()).map(|()| None)?,
+            Verdict::Damaged { is_mendable } => {
+                let segment = LogFile::Segment(self.segments.tail.number);
+                let problem = format!("the log lacks entries before offset {expected_end}");
+                let error =
+                    bad.map_or_else(|| self.files.damage(segment, problem), |bad| bad.error);
+                Some(Rest { cause: error.to_string(), last, is_mendable })
+            }
+        };
+
+        if is_marked || verdict == (Verdict::Damaged { is_mendable: false }) {
             self.watermark.update_durably(|watermark| watermark.trust = LogTrust::Suspect)?;
             self.files.remove(LogFile::Damaged)?;
         } else if self.rest.is_some() && self.watermark.get().trust == LogTrust::Intact {
@@ -160,6 +196,8 @@ impl SegmentLog {
         };
         self.on_segments_changed();
         if self.rest.is_none() {
+            let range = self.files.range().unwrap_or_default();
+            assert_eq!(range.0..=range.1, self.segments.numbers(), "a whole log lacks a segment");
             self.remove_left_over_segments()?;
         } else if self.synced_end < self.end() {
             self.files.sync(LogFile::Segment(self.segments.tail.number))?;
@@ -246,6 +284,7 @@ impl SegmentLog {
 
     /// Durably shortens the last segment to its readable records, and keeps the other bytes.
     fn cut_last_segment(&mut self, kept_until: LogPosition) -> io::Result<()> {
+        assert!(self.watermark.end().offset <= self.end(), "a log is cut below its watermark");
         let tail = self.segments.tail.clone();
         if self.files.existing.contains(&LogFile::Segment(tail.number)) {
             let proof = self.keep_bytes(&tail, kept_until)?;

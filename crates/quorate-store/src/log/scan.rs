@@ -11,6 +11,7 @@ use quorate_types::Offset;
 use super::files::{LogFile, LogFiles};
 use super::records::{
     ENTRY_OVERHEAD, INDEX_INTERVAL, RecordReader, SegmentHeader, SegmentIndex, put_entry,
+    stored_bytes,
 };
 use crate::history::LogHistory;
 use crate::io_errors::catch_damage;
@@ -95,7 +96,7 @@ impl Scan {
             self.index.push((entry.offset, self.bytes));
         }
         self.history.apply(entry);
-        self.bytes += (ENTRY_OVERHEAD + entry.data.len()) as u64;
+        self.bytes += stored_bytes(entry);
     }
 
     /// The bytes that continue the segment with `entries`, and how many of them are its header.
@@ -165,6 +166,8 @@ impl Scan {
 
     /// Writes entries in place of the bad record and the following ones. The scan stays there.
     pub(super) fn write(&mut self, files: &mut LogFiles, entries: &[LogEntry]) -> io::Result<()> {
+        let first = entries.first().map(|first| first.offset);
+        assert_eq!(first, Some(self.end().offset), "the entries do not begin at the bad record");
         let (bytes, header_bytes) = self.encode(files, entries);
         files.overwrite(self.number, self.bytes, &bytes)?;
         self.bytes += header_bytes;

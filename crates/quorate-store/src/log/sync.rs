@@ -234,6 +234,7 @@ impl UnsyncedFile {
 
     fn on_durable(&self, end: u64) {
         let queue = &mut *self.queue.lock();
+        assert!(end <= queue.end, "bytes are durable before their append");
         queue.durable_end = queue.durable_end.max(end);
     }
 }

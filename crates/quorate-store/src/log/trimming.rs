@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_broker::replicas::{LogEntry, ReplicaLog};
 use quorate_types::{Offset, WallTime};
 
-use super::records::{ENTRY_OVERHEAD, put_entry};
+use super::records::{ENTRY_OVERHEAD, put_entry, stored_bytes};
 use super::scan::Scan;
 use super::{LogFile, MAX_SEGMENT_BYTES, Proof, SegmentLog};
 use crate::history::LogHistory;
@@ -45,10 +45,6 @@ impl Rewrite {
     pub(crate) fn start(&self) -> Offset {
         self.history.end().offset
     }
-}
-
-fn stored_bytes(entry: &LogEntry) -> u64 {
-    (ENTRY_OVERHEAD + entry.data.len()) as u64
 }
 
 impl SegmentLog {

@@ -270,6 +270,8 @@ impl Journal {
         mut syncs: Vec<(PartitionId, LogSync)>,
     ) -> Appended {
         let writer = &mut *file.writer.lock();
+        let is_flushing = file.contents.lock().flushed_count > 0;
+        assert!(writer.is_sealed || !is_flushing, "a flush would miss the appended bytes");
         let bytes =
             Vec::with_capacity(syncs.iter().map(|(_, sync)| 128 + sync.unwritten_bytes()).sum());
         let mut pages = PageWriter { seed: self.seed(file.number), start: writer.bytes, bytes };
@@ -373,6 +375,7 @@ impl Journal {
         if contents.flushed_count < contents.logs.len() {
             return synced;
         }
+        assert!(contents.logs.values().all(Option::is_none), "a journal goes before its flush");
         drop(contents);
 
         // The file stays known until its deletion is durable, so a cancellation cannot miss it.
