@@ -56,6 +56,12 @@ impl Mender {
         self.responses.push((from, offset, supply));
     }
 
+    /// The first hole, if no running replica can fill it.
+    pub(crate) fn lasting_hole(&self, now: MonoTime) -> Option<Offset> {
+        let (hole, since) = self.search.as_ref()?.since;
+        hole.filter(|_| now.since(since) >= PATIENCE)
+    }
+
     /// Responds for a replica that has failed or stopped.
     pub(crate) fn stop(&mut self, replica: &Replica, round: &mut Round) {
         for (from, offset) in std::mem::take(self).requests {

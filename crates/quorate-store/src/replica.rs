@@ -311,6 +311,7 @@ impl StoreReplica {
             committed: if leader.is_some() { acknowledged } else { self.replica.high_watermark() },
             has_commits: follower.as_ref().is_none_or(|follower| follower.has_commits()),
             needed_start: follower.as_ref().and_then(|follower| follower.needed_start),
+            lasting_hole: self.mender.lasting_hole(round.now),
             needed_by_copies: needed_by_copies.unwrap_or(Offset(i64::MAX)),
         };
         if role.committed < self.replica.high_watermark() {

@@ -139,7 +139,8 @@ impl Retention {
         if lacks_clock {
             round.wake_at(round.now + RETRY_DELAY);
         }
-        let can_expire = has_times && !lacks_clock && log.segments.end_of_first() <= limit;
+        let can_expire =
+            has_times && !lacks_clock && log.segments.end_after(log.start().offset) <= limit;
         let is_expiring = can_expire && self.next_expiry <= round.now;
 
         // The high watermark of a replica that has just begun its role can be far too low.

@@ -262,7 +262,8 @@ fn check_only_replica(
 
     let text = format!(
         "{cause}; there is no other replica, so restore the file, or else create the empty file {} \
-         and restart the node, which then keeps the entries before the damage",
+         and restart the node, which then gives up all entries from the damage on, or only the \
+         earlier ones if a state's checkpoint covers the damage",
         files.path(LogFile::Salvage).display()
     );
     Err(io::Error::new(io::ErrorKind::InvalidData, text))

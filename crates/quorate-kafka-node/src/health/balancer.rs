@@ -79,7 +79,8 @@ pub fn balancer_problems(
         let summary = format!(
             "The entry at offset {offset} of the partition {id} is damaged on {brokers}, and no running \
              replica can supply it; start the other replicas, or else create the empty file {id}.salvage \
-             beside each damaged log and restart those nodes, which drops all entries from there on"
+             beside each damaged log and restart those nodes, which drops all entries from there on, or \
+             only the earlier ones if a state's checkpoint covers that entry"
         );
         let problem = Problem::new(ProblemKind::DamagedEntry, nodes.first().copied(), summary);
         problems.push(with_topic(id.topic, problem));

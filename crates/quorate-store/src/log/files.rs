@@ -9,7 +9,7 @@
 //! | `checkpoint` | the [checkpoint](super::checkpoint) of the replica's state |
 //! | `checkpoint.9.tmp` | a checkpoint that is being written or copied |
 //! | `damaged` | nothing; a release without watermarks has found damage, which is no torn write |
-//! | `salvage` | nothing; an operator creates it to keep the readable prefix of a damaged log |
+//! | `salvage` | nothing; an operator creates it to [salvage](super::salvage) a damaged log |
 //! | `7-1.cut.stray` | bytes that were cut from segment 7, and are [kept](super::kept) for a while |
 //! | `40-90-3.lost.stray` | nothing; committed entries from offset 40 to 90, the last in epoch 3, are [lost](super::losses) |
 //! | `….1.stray` | a quarantined file, which stays until its topic is deleted or its entries expire |
@@ -269,7 +269,7 @@ impl LogFiles {
     }
 
     /// Durably leaves this range as the only one.
-    pub(super) fn replace_ranges(&mut self, first: u64, last: u64) -> io::Result<()> {
+    pub(super) fn replace_ranges(&mut self, (first, last): (u64, u64)) -> io::Result<()> {
         self.sync_directory()?;
         let range = LogFile::Range(first, last);
         let mut others = self.ranges().into_iter().map(|(first, last)| LogFile::Range(first, last));

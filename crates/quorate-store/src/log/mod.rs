@@ -26,6 +26,7 @@ mod mending;
 mod records;
 mod recovery;
 mod removal;
+mod salvage;
 mod scan;
 mod segments;
 mod sync;
@@ -49,7 +50,7 @@ pub(crate) use self::files::{LogFile, LogFiles, parse_stray};
 use self::holes::Holes;
 pub(crate) use self::journal::{Appended, Journal, JournalFile, parse_journal_name};
 pub(crate) use self::mending::Supply;
-use self::records::{ENTRY_OVERHEAD, INDEX_INTERVAL, RecordReader, SegmentHeader, SegmentIndex};
+use self::records::{ENTRY_OVERHEAD, INDEX_INTERVAL, RecordReader, SegmentIndex};
 use self::recovery::Rest;
 pub(crate) use self::removal::Proof;
 use self::scan::{Scan, Segment};
@@ -362,19 +363,15 @@ impl SegmentLog {
         self.create_range()?;
 
         assert_eq!(self.synced_end, self.end(), "a segment begins after an unsynced one");
-        let header = SegmentHeader { start: history.end(), ..self.segments.tail.next_header() };
-        let number = self.segments.tail.number + 1;
-        let bytes = header.encode(&history, self.files.checksum_seed(number));
-        let length = bytes.len() as u64;
-        self.files.create_durably(LogFile::Segment(number), &bytes)?;
+        let (next, bytes) = self.segments.tail.encode_next(&self.files, history, |_| None);
+        self.files.create_durably(LogFile::Segment(next.number), &bytes)?;
         self.files.sync_directory()?;
-        self.set_range(first, number)?;
+        self.set_range(first, next.number)?;
 
-        self.segments.finished.push_back(self.segments.tail.segment());
+        let previous = std::mem::replace(&mut self.segments.tail, next);
+        self.segments.finished.push_back(previous.segment());
         self.segments.finished.retain(|segment| segment.number >= first);
-        self.synced_end = header.start.offset;
-        self.segments.tail =
-            Scan { number, start: header.start, history, index: Vec::new(), bytes: length };
+        self.synced_end = self.end();
         self.on_segments_changed();
         Ok(())
     }

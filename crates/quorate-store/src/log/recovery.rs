@@ -8,8 +8,7 @@
 //!   [`judge`] has the table.
 //! - Earlier segments are read only if their headers or lengths are wrong. Other damage in them is
 //!   found later.
-//! - If an operator has created the file `salvage`, the log begins at its first readable segment,
-//!   is read whole, and is cut at its first damage.
+//! - If an operator has created the file `salvage`, the log is [salvaged](super::salvage) instead.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,7 +22,6 @@ use super::scan::{BadRecord, Scan};
 use super::segments::{Depth, Segments};
 use super::{CheckpointSlot, LogFile, LogFiles, LogSizes, Proof, SegmentLimits, SegmentLog};
 use crate::epochs::Epochs;
-use crate::io_errors::catch_damage;
 use crate::watermarks::WatermarkSlot;
 
 /// The part of a log after its readable prefix. While there is one, the log must not change.
@@ -221,7 +219,11 @@ impl SegmentLog {
     }
 
     /// Sets the segments to the readable prefix, and returns what has ended it.
-    fn read_segments(&mut self, range: (u64, u64), depth: Depth) -> io::Result<Option<BadRecord>> {
+    pub(super) fn read_segments(
+        &mut self,
+        range: (u64, u64),
+        depth: Depth,
+    ) -> io::Result<Option<BadRecord>> {
         let (segments, bad) =
             Segments::read(&mut self.files, range, self.watermark.end().offset, depth)?;
         self.segments = segments;
@@ -238,7 +240,7 @@ impl SegmentLog {
 
         let path = self.files.path(LogFile::Range(first, last));
         tracing::warn!("{} is missing or has a rival, and is created again", path.display());
-        self.files.replace_ranges(first, last)
+        self.files.replace_ranges((first, last))
     }
 
     /// Gives up the rest, so that the log can grow from its readable prefix. The bytes are kept.
@@ -274,7 +276,7 @@ impl SegmentLog {
             }
         }
         if self.files.range().is_some() {
-            self.files.replace_ranges(first, self.segments.tail.number)?;
+            self.files.replace_ranges((first, self.segments.tail.number))?;
         }
         self.cut_last_segment(kept_until)?;
 
@@ -291,40 +293,6 @@ impl SegmentLog {
             self.files.truncate(tail.number, tail.bytes, proof)?;
         }
         Ok(())
-    }
-
-    /// A crash only repeats this function.
-    fn salvage(&mut self) -> io::Result<()> {
-        self.files.remove(LogFile::Summary)?;
-        self.files.remove(LogFile::Damaged)?;
-        let mut numbers = self.files.segment_numbers();
-        if let Some((first, last)) = self.files.range() {
-            numbers.retain(|number| (first..=last).contains(number));
-        }
-        while let Some(&first) = numbers.first()
-            && catch_damage(Scan::new(&self.files, first))?.is_err()
-        {
-            self.files.check_reads(first)?;
-            self.note_kept_files(LogPosition::default());
-            self.files.delete_or_keep(LogFile::Segment(numbers.remove(0)), None)?;
-        }
-
-        let [first, last] = [numbers.first(), numbers.last()].map(|it| it.copied().unwrap_or(0));
-        self.files.replace_ranges(first, last)?;
-        let bad = self.read_segments((first, last), Depth::Entries)?;
-        let cause = bad.map_or_else(
-            || format!("{} exists", self.files.path(LogFile::Salvage).display()),
-            |bad| bad.error.to_string(),
-        );
-        self.rest = Some(Rest { cause, last, is_mendable: false });
-        self.cut_rest()?;
-
-        // An operator has accepted the loss, but the bytes may be the last copy.
-        self.sync()?;
-        self.files.quarantine_kept()?;
-        self.files.remove(LogFile::Salvage)?;
-        self.files.sync_directory()?;
-        self.measure_other_files()
     }
 }
 

@@ -112,6 +112,24 @@ impl Scan {
         (bytes, header_bytes)
     }
 
+    /// The next segment and its bytes. It has this history, and the entries that `next_entry` yields.
+    pub(super) fn encode_next(
+        &self,
+        files: &LogFiles,
+        history: LogHistory,
+        mut next_entry: impl FnMut(&Scan) -> Option<LogEntry>,
+    ) -> (Scan, Vec<u8>) {
+        let (number, start) = (self.number + 1, history.end());
+        let seed = files.checksum_seed(number);
+        let mut bytes = SegmentHeader { start, ..self.next_header() }.encode(&history, seed);
+        let mut next = Scan { number, start, history, index: vec![], bytes: bytes.len() as u64 };
+        while let Some(entry) = next_entry(&next) {
+            put_entry(&mut bytes, &entry, seed);
+            next.add(&entry);
+        }
+        (next, bytes)
+    }
+
     /// Reads on up to the offset `end`, or else to the end of the file.
     pub(super) fn read_until(
         &mut self,

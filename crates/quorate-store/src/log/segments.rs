@@ -97,8 +97,9 @@ impl Segments {
         }
     }
 
-    pub(crate) fn end_of_first(&self) -> Offset {
-        self.end_of(self.first().number)
+    /// The end of the segment that has this offset.
+    pub(crate) fn end_after(&self, offset: Offset) -> Offset {
+        self.end_of(self.containing(offset).number)
     }
 
     pub(super) fn containing(&self, offset: Offset) -> Segment {

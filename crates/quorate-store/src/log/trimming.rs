@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_broker::replicas::{LogEntry, ReplicaLog};
 use quorate_types::{Offset, WallTime};
 
-use super::records::{ENTRY_OVERHEAD, put_entry, stored_bytes};
+use super::records::{ENTRY_OVERHEAD, stored_bytes};
 use super::scan::Scan;
 use super::{LogFile, MAX_SEGMENT_BYTES, Proof, SegmentLog};
 use crate::history::LogHistory;
@@ -215,22 +215,11 @@ impl SegmentLog {
         while segments.len() == 1 || !entries.is_empty() {
             let is_last = segments.len() == MAX_REWRITTEN_SEGMENTS;
             let previous = segments.last_mut().expect("the list only grows");
-            let (number, header) = (previous.number + 1, previous.next_header());
             let history = std::mem::take(&mut previous.history);
-
-            let seed = self.files.checksum_seed(number);
-            let mut bytes = header.encode(&history, seed);
-            let length = bytes.len() as u64;
-            let mut scan =
-                Scan { number, start: header.start, history, index: vec![], bytes: length };
-            while let Some(entry) = entries
-                .pop_front_if(|entry| is_last || !self.is_full(&scan, time_of_write(&entry.data)))
-            {
-                put_entry(&mut bytes, &entry, seed);
-                scan.add(&entry);
-            }
-
-            self.files.create_durably(LogFile::Segment(number), &bytes)?;
+            let (scan, bytes) = previous.encode_next(&self.files, history, |scan| {
+                entries.pop_front_if(|it| is_last || !self.is_full(scan, time_of_write(&it.data)))
+            });
+            self.files.create_durably(LogFile::Segment(scan.number), &bytes)?;
             segments.push(scan);
         }
         Ok(segments.split_off(1))

@@ -8,6 +8,8 @@
 //! 4. **About one checkpoint's size of older entries stays for a day,** so that a short outage
 //!    needs no transfer. So do the entries that a progressing copy lacks.
 //! 5. **A full directory ignores rules 3 and 4.**
+//! 6. **So does a segment with a lasting hole,** which would stop each copy. A checkpoint after
+//!    that segment is due at once. A retention still keeps the segment.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -222,7 +224,7 @@ impl Checkpoints {
         self.pause.on_failure(round.now);
     }
 
-    /// Rules 4 and 5. Also reserves the room for the next checkpoint.
+    /// Rules 4 to 6. Also reserves the room for the next checkpoint.
     pub(super) fn trim_limit(
         &mut self,
         replica: &mut Replica,
@@ -243,6 +245,9 @@ impl Checkpoints {
         if log.start().offset < log.end() {
             round.wake_at(round.now + AGE_CHECK_INTERVAL);
         }
+
+        let damaged_end = role.lasting_hole.map_or(Offset::ZERO, |at| log.segments.end_after(at));
+        self.on_requested(damaged_end);
         if saved <= log.start().offset || replica.directory().is_out_of_space() {
             return saved;
         }
@@ -265,6 +270,6 @@ impl Checkpoints {
         if role.needed_by_copies < limit {
             round.wake_at(round.now + COPY_CHECK_INTERVAL);
         }
-        limit.min(role.needed_by_copies)
+        limit.min(role.needed_by_copies).max(damaged_end.min(saved))
     }
 }

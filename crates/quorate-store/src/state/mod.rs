@@ -77,6 +77,8 @@ pub(crate) struct RoleView {
     pub has_commits: bool,
     /// The start of the leader, if the log must skip to it.
     pub needed_start: Option<Offset>,
+    /// An entry that no running replica can supply.
+    pub lasting_hole: Option<Offset>,
     /// The first entry that a progressing follower lacks.
     pub needed_by_copies: Offset,
 }

@@ -46,7 +46,7 @@ impl Cluster {
         segments.find_map(|(path, bytes)| Some((path, position(&bytes)? as u64))).unwrap()
     }
 
-    fn flip(&mut self, node: i32, path: &Path, position: u64) {
+    pub(super) fn flip(&mut self, node: i32, path: &Path, position: u64) {
         let disk = &self.node(node).files;
         let byte = disk.read_all(path, u64::MAX).unwrap()[position as usize];
         let file = disk.open(path, OpenMode::Write).unwrap();

@@ -424,6 +424,77 @@ fn a_checkpoint_releases_no_entry_before_this_process_has_read_it() {
     assert_eq!(cluster.letters(A, Freshness::Latest).as_deref(), Ok("xxxxxx"));
 }
 
+impl Cluster {
+    /// Flips a bit of the command with this letter.
+    fn damage_command(&mut self, node: i32, letter: u8) {
+        for (path, bytes) in self.files_named(node, ".segment") {
+            let position = bytes.windows(9).position(|it| it == [letter; 9]);
+            position.inspect(|at| self.flip(node, &path, *at as u64));
+        }
+    }
+
+    /// Submits a command of 500 bytes for each letter.
+    fn submit_letters(&mut self, letters: &str) {
+        for letter in letters.chars() {
+            self.submit(A, id(letter.into(), 1), &letter.to_string().repeat(500));
+            self.advance(20);
+        }
+        self.advance(300);
+    }
+}
+
+#[test]
+fn a_salvage_keeps_the_checkpoint_and_all_later_commands() {
+    const LETTERS: &str = "abcdefghij";
+    for (segment_bytes, letter, syncs) in [1000, 1700, 3300, u64::MAX]
+        .into_iter()
+        .flat_map(|bytes| [b'a', b'b', b'g', b'h'].map(|letter| (bytes, letter)))
+        .flat_map(|(bytes, letter)| (0..20).map(move |syncs| (bytes, letter, syncs)))
+    {
+        let (mut cluster, _) = Cluster::with_states(&[], &[("retention.ms", "-1")]);
+        cluster.node(A).storage.max_segment_bytes = segment_bytes;
+        cluster.node(A).replicas = vec![A];
+        cluster.elect(&[A]);
+        cluster.submit_letters(LETTERS);
+        assert_eq!(cluster.checkpoint_of(A), Some(8));
+
+        cluster.damage_command(A, letter);
+        let salvage = format!("/data/{}.salvage", partition());
+        replace_file(&cluster.node(A).files, salvage.as_ref(), &[]).unwrap();
+        cluster.kill(A);
+        cluster.node(A).files.fail_syncs(syncs, u64::MAX);
+        let _ = cluster.try_assign(A, &[]);
+        cluster.cut_power(A);
+
+        cluster.elect(&[A]);
+        let case = format!("{segment_bytes} {letter} {syncs}");
+        assert_eq!(cluster.letters(A, Freshness::Latest).as_deref(), Ok(LETTERS), "{case}");
+        assert_eq!(cluster.disks_with(&"a".repeat(400)), [A], "{case}");
+        assert!(!cluster.progress(A).has_lost_entries, "{case}");
+        assert_eq!(cluster.submit(A, id('j'.into(), 1), "a retry"), LETTERS, "{case}");
+    }
+}
+
+#[test]
+fn a_hole_before_the_checkpoint_is_trimmed_unless_a_retention_keeps_it() {
+    for (configs, is_kept) in [(&[][..], false), (&[("retention.ms", "-1")], true)] {
+        let (mut cluster, _) = Cluster::with_states(&[], configs);
+        cluster.nodes.values_mut().for_each(|node| node.storage.max_segment_bytes = u64::MAX);
+        cluster.elect(&[A, B]);
+        cluster.submit_letters("abcdef");
+        [A, B].into_iter().for_each(|node| cluster.damage_command(node, b'b'));
+
+        cluster.elect(&ALL);
+        cluster.advance(15_000);
+        assert_eq!(cluster.progress(A).is_damaged, is_kept);
+        if is_kept {
+            assert_eq!(cluster.start_of(A), 0);
+        } else {
+            cluster.assert_all_have("abcdef");
+        }
+    }
+}
+
 #[test]
 fn a_checkpoint_of_a_removed_history_is_kept_aside() {
     let (mut cluster, _) = Cluster::with_states(&[A, B], &[]);
