@@ -5,6 +5,8 @@
 //!
 //! - **A running broker frees only half of the ballast.** Whatever has filled the disk may take
 //!   that half too, so the other half is kept for a start.
+//! - **A start frees most of that half only when the storage recovers,** because the broker may
+//!   wait for its registration for many seconds before.
 //! - **The whole ballast always counts as used.** So a broker stores entries again only when the
 //!   ballast is back, and no restart lets clients write into its space.
 //!
@@ -66,17 +68,33 @@ pub fn keep_ballast(
     Ok(Some(space))
 }
 
+fn is_full(vfs: &dyn Vfs, dir: &Path) -> io::Result<bool> {
+    let space = vfs.space_within(dir, None)?;
+    Ok(space.is_some_and(|disk| disk.available_bytes < disk.min_available_bytes() / 8))
+}
+
+/// Frees a quarter of the ballast if hardly anything else is free on the disk. Call this function
+/// at a broker's start, before it writes anything.
+///
+/// # Errors
+/// If the disk cannot be measured, or the file cannot be shortened.
+pub fn shrink_ballast(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
+    let path = dir.join(FILE_NAME);
+    if vfs.exists(&path) && is_full(vfs, dir)? {
+        vfs.open(&path, OpenMode::Write)?.truncate(vfs.file_size(&path)? / 4 * 3)?;
+    }
+    Ok(())
+}
+
 /// Removes the ballast if hardly anything else is free on the disk, or if a sparse copy of the
-/// directory has left it without space. Call this function at a broker's start, before it writes
-/// anything.
+/// directory has left it without space. Call this function right before the storage recovers.
 ///
 /// # Errors
 /// If the disk cannot be measured, or the file cannot be removed.
 pub fn release_ballast(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
     let path = dir.join(FILE_NAME);
-    let is_needed = |disk: DiskSpace| disk.available_bytes < disk.min_available_bytes() / 8;
     let is_sparse = vfs.allocated_size(&path)? < vfs.file_size(&path)?;
-    if vfs.exists(&path) && (is_sparse || vfs.space_within(dir, None)?.is_some_and(is_needed)) {
+    if vfs.exists(&path) && (is_sparse || is_full(vfs, dir)?) {
         vfs.remove(&path)?;
     }
     Ok(())
@@ -132,8 +150,11 @@ mod tests {
         set_other_bytes(&vfs, 99_000);
         assert_eq!(vfs.space(DIR.as_ref()).unwrap().unwrap().available_bytes, 0);
 
+        shrink_ballast(&vfs, DIR.as_ref()).unwrap();
+        assert_eq!(vfs.space(DIR.as_ref()).unwrap().unwrap().available_bytes, 250);
+        set_other_bytes(&vfs, 99_250);
         release_ballast(&vfs, DIR.as_ref()).unwrap();
-        assert_eq!(vfs.space(DIR.as_ref()).unwrap().unwrap().available_bytes, 1000);
+        assert_eq!(vfs.space(DIR.as_ref()).unwrap().unwrap().available_bytes, 750);
         assert_eq!(keep(&vfs, own_share), (0, 0));
     }
 

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use quorate_types::DiskSpace;
 
 #[cfg(feature = "write")]
-pub use ballast::{keep_ballast, release_ballast};
+pub use ballast::{keep_ballast, release_ballast, shrink_ballast};
 #[cfg(feature = "write")]
 pub use mem::{Crash, MemVfs};
 pub use os::OsVfs;

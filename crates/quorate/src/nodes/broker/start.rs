@@ -25,7 +25,7 @@ use quorate_runtime::{
 use quorate_sasl::Nonces;
 use quorate_storage::MetadataLog;
 use quorate_storage::file_names::METADATA_PARTITION_DIR;
-use quorate_storage::vfs::{OsVfs, OverflowVfs, release_ballast};
+use quorate_storage::vfs::{OsVfs, OverflowVfs, shrink_ballast};
 use quorate_types::{BrokerEpoch, IncarnationId, ReplicaKey, Rng};
 use tokio::runtime::Handle;
 
@@ -221,7 +221,7 @@ impl BrokerSpec {
         }
         for directory in &self.log_dirs {
             // A directory that cannot be used is reported below.
-            let _ = release_ballast(&OsVfs, directory);
+            let _ = shrink_ballast(&OsVfs, directory);
         }
         let mut checked = self.check_and_complete()?;
         let listeners = Listeners::new(&mut self.listeners, tokio)?;

@@ -12,7 +12,7 @@ use quorate_broker::replicas::{ReplicaStorage, StorageJob};
 use quorate_kafka_node::startup::take_previous_broker_epoch;
 use quorate_runtime::MessageSender;
 use quorate_storage::StorageError;
-use quorate_storage::vfs::{OsVfs, keep_ballast, replace_file};
+use quorate_storage::vfs::{OsVfs, keep_ballast, release_ballast, replace_file};
 use tokio::runtime::Handle;
 
 use super::hosted_node::BrokerMessage;
@@ -63,6 +63,9 @@ impl StorageThread {
                 // the controllers are down, leaves the files for the next one.
                 if !std::mem::replace(&mut is_unmarked, true) {
                     remove_clean_marks(&directories);
+
+                    // The recovery reports a directory that cannot be used.
+                    directories.iter().for_each(|directory| _ = release_ballast(&OsVfs, directory));
                 }
                 match command {
                     StorageCommand::Run(mut job) => {
