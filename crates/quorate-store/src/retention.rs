@@ -9,7 +9,8 @@
 //! 3. **Only a time that other clocks confirm expires an entry.** The leaders stamp the entries
 //!    with their [agreed clocks](quorate_broker::__private::store::AgreedClock).
 //! 4. **An entry with a stamp in the future is at least as old as the moment at which the replica
-//!    notices that.** Otherwise a clock that was a year ahead would keep the log for a year.
+//!    notices that,** and as any later entry. Otherwise a clock that was a year ahead would keep
+//!    the log for a year.
 //! 5. **The bytes that a log has cut or quarantined expire too,** as if they were written then.
 //! 6. **A log with a state is trimmed as far as the state allows,** and a retention only keeps
 //!    more.
@@ -222,6 +223,11 @@ impl Retention {
             self.noticed.take_if(|(position, _)| position.offset < end);
             if time > round.wall {
                 self.noticed.get_or_insert((log.history().end(), round.now));
+
+                // A restart forgets that moment.
+                let mut segments = log.segment_times(limit).map_while(Result::ok);
+                let later = segments.find(|(later, stamp)| *later > end && *stamp <= round.wall);
+                time = later.map_or(time, |(_, stamp)| stamp);
             }
             if let Some((_, noticed_at)) = self.noticed {
                 let age_ms = round.now.since(noticed_at).as_millis() as i64;

@@ -175,6 +175,23 @@ fn a_stamp_in_the_future_delays_its_entries_by_one_retention_at_most() {
 }
 
 #[test]
+fn a_stamp_in_the_future_holds_up_no_later_entry_on_nodes_that_restart_often() {
+    let mut cluster = Cluster::with_configs(&ALL, &retention_ms("60000"));
+    for (error_ms, sequence) in [(365 * 24 * HOUR_MS as i64, 1), (0, 2)] {
+        cluster.node(A).clock_error_ms = error_ms;
+        cluster.judge_clock(A, 0, 0);
+        cluster.commit(A, id(sequence, 1), "x");
+    }
+
+    for expected in [0, 0, 2] {
+        ALL.into_iter().for_each(|node| cluster.kill(node));
+        cluster.elect(&ALL);
+        cluster.skip(25_000);
+        assert_eq!(cluster.starts().map(|start| start.min(2)), [expected; 3]);
+    }
+}
+
+#[test]
 fn a_clock_that_was_behind_for_a_while_expires_nothing_early() {
     let mut cluster = Cluster::with_configs(&ALL, &retention_ms("3600000"));
     cluster.commit(A, id(1, 1), "x");
