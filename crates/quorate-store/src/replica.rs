@@ -169,7 +169,10 @@ impl StoreReplica {
 
         if is_in_isr(assigned) && !self.replica.is_offline() {
             // The election has accepted this log as it is, and a leader cannot wait with the cut.
-            match self.replica.call_log(|log| log.cut_rest().map_err(io::Error::other)) {
+            let accept = |log: &mut SegmentLog| {
+                log.cut_rest().and_then(|()| log.quarantine_ignored_checkpoint())
+            };
+            match self.replica.call_log(|log| accept(log).map_err(io::Error::other)) {
                 Ok(()) => self.replica.log_mut().watermark.set_trust(LogTrust::Intact),
                 Err(_) => debug_assert!(self.replica.is_offline()),
             }

@@ -49,7 +49,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(16);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_hours(1);
 
-/// An operator can dismiss a loss at any time, by deleting its file.
+/// An operator can dismiss a loss or a quarantined checkpoint at any time, by deleting its file.
 const LOSS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long a log without a retention keeps the bytes that it has cut.
@@ -301,7 +301,7 @@ impl Retention {
     }
 
     fn report_loss(&mut self, replica: &mut Replica, is_old: bool, round: &mut Round) {
-        if !replica.log().files.has_losses() {
+        if !replica.log().files.has_losses() && !replica.log().files.has_quarantined_checkpoint() {
             return;
         }
         if self.next_loss_check <= round.now {

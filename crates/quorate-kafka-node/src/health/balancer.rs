@@ -144,6 +144,13 @@ fn state_problem(node: NodeId, id: PartitionId, problem: StateProblem) -> Proble
                 offset.map_or("in its restore".into(), |at| format!("at or after offset {at}"));
             (FailedState, format!("hangs {place}; correct the program, or restart the node"))
         }
+        StateProblem::QuarantinedCheckpoint => (
+            FailedState,
+            format!(
+                "does not use the checkpoint {id}.checkpoint.*.stray, because its log lacks the entries \
+                 after that one; restore it together with the log's other files, or delete it"
+            ),
+        ),
         StateProblem::Restoring => (SlowState, "is being restored or copied".to_owned()),
         StateProblem::FailedCheckpoint => (
             SlowState,

@@ -160,6 +160,8 @@ pub enum StateProblem {
     Lagging,
     /// The last attempt to write a checkpoint has failed.
     FailedCheckpoint,
+    /// The replica has quarantined a checkpoint that its log does not continue.
+    QuarantinedCheckpoint,
 }
 
 /// A [`StateProblem`] of one replica.
@@ -186,6 +188,7 @@ impl StateReport {
             StateProblem::Restoring => (3, None),
             StateProblem::Lagging => (4, None),
             StateProblem::FailedCheckpoint => (5, None),
+            StateProblem::QuarantinedCheckpoint => (6, None),
         };
         let offset = offset.map_or(-1, |offset| offset.0);
         StateReport { topic_id, index, kind, offset, ..Default::default() }
@@ -200,6 +203,7 @@ impl StateReport {
             3 => Some(StateProblem::Restoring),
             4 => Some(StateProblem::Lagging),
             5 => Some(StateProblem::FailedCheckpoint),
+            6 => Some(StateProblem::QuarantinedCheckpoint),
             _ => None,
         }
     }

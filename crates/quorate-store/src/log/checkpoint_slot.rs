@@ -112,6 +112,28 @@ impl SegmentLog {
         let position = catch_damage(file.and_then(|file| file.read_position()))?;
         let position = position.inspect_err(|damage| self.checkpoint.on_damaged(damage));
         self.checkpoint.set(position.ok(), self.files.size(LogFile::Checkpoint)?);
+        self.quarantine_checkpoint_if(|log, position| position.offset < log.start().offset)
+    }
+
+    /// Call this once the log has all commits. A log from offset 0 on would ignore a checkpoint
+    /// that it lacks.
+    pub(crate) fn quarantine_ignored_checkpoint(&mut self) -> io::Result<()> {
+        self.quarantine_checkpoint_if(|log, position| log.is_complete() && !log.continues(position))
+    }
+
+    /// A checkpoint that no state of this process has used may come from an operator's backup.
+    fn quarantine_checkpoint_if(
+        &mut self,
+        is_unusable: impl FnOnce(&SegmentLog, LogPosition) -> bool,
+    ) -> io::Result<()> {
+        let found = self.checkpoint.get().filter(|_| !self.checkpoint.is_verified);
+        if let Some(found) = found.filter(|found| is_unusable(self, found.position)) {
+            let (end, start) = (found.position.offset, self.start().offset);
+            let cause =
+                format!("ends at offset {end}, which a log from {start} on does not continue");
+            self.files.quarantine(LogFile::Checkpoint, &cause)?;
+            self.checkpoint.set(None, 0);
+        }
         Ok(())
     }
 

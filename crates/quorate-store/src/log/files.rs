@@ -341,6 +341,10 @@ impl LogFiles {
         catch_damage(read_readable(&*self.vfs, &path, 0..u64::MAX)).map(drop)
     }
 
+    pub(crate) fn has_quarantined_checkpoint(&self) -> bool {
+        self.strays.iter().any(|name| name.contains(".checkpoint."))
+    }
+
     /// The size of the quarantined files. An operator may have deleted some.
     pub(crate) fn stray_bytes(&self) -> io::Result<u64> {
         self.strays.iter().map(|name| self.vfs.file_size(&self.directory.join(name))).sum()

@@ -73,6 +73,9 @@ impl SegmentLog {
     }
 
     pub(crate) fn forget_settled_losses(&mut self, is_old: bool) -> io::Result<()> {
+        let LogFiles { vfs, directory, strays, .. } = &mut self.files;
+        strays.retain(|name| vfs.exists(&directory.join(name)));
+
         self.files.store_losses();
         for loss in Vec::from_iter(self.files.losses()) {
             let file = LogFile::Lost(loss);

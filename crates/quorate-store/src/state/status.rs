@@ -38,6 +38,7 @@ pub struct StateProgress {
 pub(crate) struct Status {
     pub(super) is_hung: bool,
     pub(super) has_failed_checkpoint: bool,
+    has_quarantined_checkpoint: bool,
     has_error: bool,
     /// The command at which the state has failed, or `None` if that was its restore.
     failed_at: Option<Offset>,
@@ -63,6 +64,7 @@ impl Status {
     ) {
         // A forced election may have removed the command.
         self.has_error &= applied <= self.failed_at && applied < Some(replica.log().end());
+        self.has_quarantined_checkpoint = replica.log().files.has_quarantined_checkpoint();
         (self.applied, self.committed) = (applied, committed);
         self.lag.update(round.now, applied, committed, has_commits);
         self.lag_time = self.lag.time(round.now);
@@ -76,8 +78,12 @@ impl Status {
         }
     }
 
-    fn problem(&self) -> Option<StateProblem> {
+    pub(crate) fn problem(&self) -> Option<StateProblem> {
+        let has_failed_command = self.has_error && self.failed_at.is_some();
         match self.applied {
+            _ if self.has_quarantined_checkpoint && !self.is_hung && !has_failed_command => {
+                Some(StateProblem::QuarantinedCheckpoint)
+            }
             _ if self.has_error => Some(StateProblem::Failed(self.failed_at)),
             _ if self.is_hung => Some(StateProblem::Hung(self.applied)),
             None if self.lag_time >= MAX_LAG => Some(StateProblem::Restoring),

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::Mutex;
+use quorate_broker::__private::store::StateProblem;
 use quorate_broker::replicas::{RemovalReason, ReplicaFetchRequest};
 use quorate_storage::vfs::replace_file;
 use quorate_types::{BrokerEpoch, Rng};
@@ -131,6 +132,11 @@ impl Cluster {
 
     fn checkpoint_of(&mut self, node: i32) -> Option<i64> {
         self.log(node, |log| log.usable_checkpoint().map(|it| it.position.offset.0))
+    }
+
+    fn state_problem(&mut self, node: i32) -> Option<StateProblem> {
+        let replica = self.node(node).storage.replicas().get(partition()).unwrap();
+        replica.lock().state.as_ref().unwrap().status().problem()
     }
 
     fn piece_count(&self) -> usize {
@@ -491,6 +497,36 @@ fn a_hole_before_the_checkpoint_is_trimmed_unless_a_retention_keeps_it() {
             assert_eq!(cluster.start_of(A), 0);
         } else {
             cluster.assert_all_have("abcdef");
+        }
+    }
+}
+
+#[test]
+fn a_restored_checkpoint_that_does_not_fit_the_log_is_quarantined_and_reported() {
+    for is_new_directory in [false, true] {
+        let (mut cluster, _) = Cluster::with_states(&ALL, &[]);
+        cluster.submit_letters("abcdef");
+        let saved = cluster.node(A).files.read_all(&checkpoint_path(), u64::MAX).unwrap();
+        cluster.submit_many(A, 20);
+        for node in ALL {
+            if is_new_directory {
+                cluster.node(node).files = MemVfs::new();
+                cluster.node(node).files.create_dir_all("/data".as_ref()).unwrap();
+            }
+            replace_file(&cluster.node(node).files, &checkpoint_path(), &saved).unwrap();
+            cluster.kill(node);
+        }
+
+        cluster.elect(&ALL);
+        cluster.skip(8 * 24 * HOUR_MS);
+        for node in ALL {
+            let [(path, bytes)] = &cluster.files_named(node, ".stray")[..] else { panic!() };
+            assert!(*bytes == saved);
+            assert_eq!(cluster.state_problem(node), Some(StateProblem::QuarantinedCheckpoint));
+
+            cluster.node(node).files.remove(path).unwrap();
+            cluster.advance(2100);
+            assert_ne!(cluster.state_problem(node), Some(StateProblem::QuarantinedCheckpoint));
         }
     }
 }
