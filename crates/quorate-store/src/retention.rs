@@ -247,27 +247,24 @@ impl Retention {
 
     /// Deletes the [kept files](crate::log) that are needless, and applies rule 5.
     pub(crate) fn expire_kept_files(&mut self, replica: &mut Replica, round: &mut Round) {
-        if !replica.log().has_other_files() {
+        let has_clock = round.confirmed.is_some();
+        if !replica.log_mut().update_age_of_kept_files(has_clock.then_some(round.wall)) {
             self.last_cut = None;
             return;
         }
 
-        let has_clock = round.confirmed.is_some();
         let interval = self.settings.retention_time.map(|_| match has_clock {
             true => self.segment_limits().span.unwrap_or_default(),
             false => RETRY_DELAY,
         });
         round.wake_at(round.now + interval.unwrap_or(Duration::MAX).min(MAX_CHECK_INTERVAL));
 
-        let log = replica.log_mut();
+        let log = replica.log();
         self.last_cut.take_if(|cut| cut.number != log.cut_count());
         let new = Cut { number: log.cut_count(), noticed_at: round.now, before: log.end() };
         let cut = self.last_cut.get_or_insert(new);
         if log.trust() != LogTrust::Intact {
             cut.before = log.end();
-        }
-        if has_clock {
-            log.begin_age_of_kept_files(round.wall);
         }
 
         // Kafka's controllers confirm no time, and the age then begins anew with each process.

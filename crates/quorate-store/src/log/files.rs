@@ -137,6 +137,8 @@ pub(crate) struct LogFiles {
     /// The names of the partition's quarantined files.
     pub strays: BTreeSet<String>,
     pub unstored_losses: BTreeSet<LogFile>,
+    /// Whether the age of the quarantined files must begin anew.
+    pub has_new_stray: bool,
     /// Whether a log with these files has failed in this process.
     pub has_failed: bool,
 }
@@ -151,6 +153,7 @@ impl LogFiles {
             existing,
             strays,
             unstored_losses,
+            has_new_stray: false,
             has_failed: false,
         }
     }

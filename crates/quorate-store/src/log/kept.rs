@@ -37,15 +37,19 @@ impl SegmentLog {
         self.files.keep_bytes(scan.number, scan.bytes)
     }
 
-    /// Whether the partition has kept or quarantined files here, or a loss.
-    pub(crate) fn has_other_files(&self) -> bool {
-        !self.files.kept().is_empty() || self.files.has_losses() || !self.files.strays.is_empty()
-    }
-
-    /// Only the first call after a cut counts.
-    pub(crate) fn begin_age_of_kept_files(&mut self, now: WallTime) {
-        self.watermark
-            .update(|watermark| watermark.kept_since = watermark.kept_since.or(Some(now)));
+    /// Returns whether the partition has kept or quarantined files here, or a loss. Their age begins
+    /// with the first time that is known after the last of them.
+    pub(crate) fn update_age_of_kept_files(&mut self, now: Option<WallTime>) -> bool {
+        if std::mem::take(&mut self.files.has_new_stray) {
+            self.note_kept_files(self.watermark.get().kept_until);
+        }
+        let files = &self.files;
+        let has_files = !files.kept().is_empty() || files.has_losses() || !files.strays.is_empty();
+        let since = self.watermark.get().kept_since.or(now).filter(|_| has_files);
+        if since != self.watermark.get().kept_since {
+            self.watermark.update(|watermark| watermark.kept_since = since);
+        }
+        has_files
     }
 
     /// Counts the kept files, and the rest of a log that is only a prefix.

@@ -154,9 +154,10 @@ impl LogFiles {
         }
 
         if before.has_lost_blocks || after.has_lost_blocks {
-            self.strays.insert(quarantine(&*vfs, &path, "has unreadable blocks")?);
+            self.quarantine(name, "has unreadable blocks")?;
         }
         vfs.rename(&copy, &path).map_err(|error| self.failure(name, error))?;
+        self.existing.insert(name);
         self.sync_directory()
     }
 
@@ -211,6 +212,7 @@ impl LogFiles {
     pub(super) fn quarantine(&mut self, file: LogFile, cause: &str) -> io::Result<()> {
         if self.vfs.exists(&self.path(file)) {
             self.strays.insert(quarantine(&*self.vfs, &self.path(file), cause)?);
+            self.has_new_stray = true;
         }
         self.existing.remove(&file);
         Ok(())

@@ -290,6 +290,26 @@ fn cut_and_quarantined_bytes_expire_and_are_deleted_with_their_topic() {
 }
 
 #[test]
+fn a_quarantined_file_does_not_inherit_the_age_of_an_earlier_one() {
+    for pause_ms in [40_000, 70_000] {
+        let mut cluster = Cluster::new(&ALL);
+        let earlier = format!("/data/{}.0-1.cut.stray", partition());
+        replace_file(&cluster.node(B).files, earlier.as_ref(), b"earlier").unwrap();
+        cluster.kill(B);
+        cluster.configure(&ALL, &retention_ms("60000"));
+        cluster.skip(pause_ms);
+
+        (0..3).for_each(|number| _ = cluster.commit(A, id(1, number), "x".repeat(600_000)));
+        let (path, _) = cluster.files_named(B, ".segment").remove(0);
+        for position in [10, 700_000] {
+            cluster.node(B).files.make_unreadable(&path, position, false).unwrap();
+        }
+        cluster.skip(40_000);
+        assert_eq!(cluster.files_named(B, ".segment.1.stray").len(), 1, "{pause_ms}");
+    }
+}
+
+#[test]
 fn a_quarantine_is_listed_also_after_a_restart_until_its_topic_is_deleted() {
     let mut cluster = Cluster::new(&ALL);
     cluster.commit(A, id(1, 1), "last copy");
