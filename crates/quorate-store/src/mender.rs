@@ -9,7 +9,6 @@
 //! | the leader has another entry, or has none | is cut | fails, and is cut once it has left the ISR |
 //! | the replica leads | is cut, because an election has accepted that | fails if the entry is not committed |
 
-use std::io;
 use std::time::Duration;
 
 use quorate_broker::__private::store::{ReplicaAccess, StoreLink};
@@ -35,6 +34,8 @@ pub(crate) struct Mender {
     /// The requests of other replicas.
     requests: Vec<(NodeId, Offset)>,
     responses: Vec<(NodeId, Offset, Supply)>,
+    /// Whether the disk has refused the last search for holes, so that the next one must wait.
+    is_refused: bool,
     /// The search for the present holes, if there are any.
     search: Option<Search>,
 }
@@ -89,7 +90,7 @@ impl Mender {
         let is_due = log.is_damaged()
             && (retry_at.is_none_or(|at| at <= round.now)
                 || !self.responses.is_empty()
-                || log.holes.needs_search());
+                || (log.holes.needs_search() && !self.is_refused));
         if (is_due || !self.requests.is_empty()) && !round.is_in_job() {
             return round.request_job();
         }
@@ -122,7 +123,7 @@ impl Mender {
         }
 
         let earlier_holes = replica.log().holes();
-        let _ = replica.call_log(SegmentLog::find_holes);
+        self.is_refused = replica.call_log(SegmentLog::find_holes).is_err();
         let holes = replica.log().holes();
         let first = holes.first().copied();
         let search = self.search.get_or_insert_with(|| Search {
@@ -162,9 +163,7 @@ impl Mender {
         if is_prefix && leader.is_some() && cannot_grow {
             let _ = replica.call_log(SegmentLog::cut_rest);
         } else if let Some(hole) = hopeless.or(first.filter(|_| blocks_commits)) {
-            replica.log_mut().holes.hopeless = hopeless;
-            let text = format!("no replica supplies its damaged entry at offset {hole}");
-            replica.on_log_error(io::Error::new(io::ErrorKind::InvalidData, text));
+            let _ = replica.call_log(|log| log.fail_at(hole, hopeless.is_some()));
         }
     }
 }

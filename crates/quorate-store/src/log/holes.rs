@@ -18,7 +18,7 @@ pub(crate) struct Holes {
     /// The segments in which a read has met damage, each with the scan that has found its hole.
     pub(super) segments: RefCell<BTreeMap<u64, Option<Scan>>>,
     /// The hole for which the log has failed, because the leader lacks that entry too.
-    pub hopeless: Option<Offset>,
+    pub(super) hopeless: Option<Offset>,
 }
 
 impl Holes {

@@ -20,7 +20,7 @@ use super::scan::Scan;
 use super::segments::stored_end;
 use super::{LogFile, MAX_SEGMENT_BYTES, SegmentLog};
 use crate::epochs::Epochs;
-use crate::io_errors::{catch_damage, fails_directory};
+use crate::io_errors::{catch_damage, fails_directory, is_damage};
 
 /// The entries that one replica supplies to another.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -76,6 +76,15 @@ impl SegmentLog {
         Ok(())
     }
 
+    /// The error for a hole that this log cannot go on with. It is temporary while the whole disk
+    /// cannot read, or such a fault would take all replicas offline.
+    pub(crate) fn fail_at(&mut self, hole: Offset, is_hopeless: bool) -> io::Result<()> {
+        self.files.check_reads(self.segments.containing(hole).number)?;
+        self.holes.hopeless = is_hopeless.then_some(hole);
+        let text = format!("no replica supplies its damaged entry at offset {hole}");
+        Err(io::Error::new(io::ErrorKind::InvalidData, text))
+    }
+
     /// Cuts a failed log at its hopeless hole, which a start would overlook in a finished segment.
     /// If that is not possible now, the next log finds the hole again.
     pub(crate) fn cut_hopeless_hole(&mut self) -> io::Result<()> {
@@ -104,7 +113,11 @@ impl SegmentLog {
 
         for number in Vec::from_iter(self.holes.segments.get_mut().keys().copied()) {
             let scan = self.holes.segments.get_mut().insert(number, None).flatten();
-            if let Some(scan) = self.find_hole(number, scan)? {
+            let found = self.find_hole(number, scan);
+            if found.as_ref().is_err_and(is_damage) {
+                self.files.check_reads(number)?;
+            }
+            if let Some(scan) = found? {
                 self.holes.segments.get_mut().insert(number, Some(scan));
             } else {
                 tracing::info!("{} is whole", self.files.path(LogFile::Segment(number)).display());

@@ -470,22 +470,18 @@ fn a_replica_is_mended_once_the_metadata_of_its_peers_knows_it() {
 
 #[test]
 fn reads_that_fail_on_all_nodes_for_a_while_change_no_segment() {
-    for is_trimmed in [false, true] {
+    for (start, part) in [(0, ".segment"), (20, ".segment"), (0, ""), (20, "")] {
         let mut cluster = written(2000);
-        for node in [A, B, C] {
-            let start = Offset(if is_trimmed { 20 } else { 0 });
-            let replicas = cluster.node(node).storage.replicas();
-            replicas.with_replica(partition(), |replica| replica.trim(start).unwrap());
-        }
+        [A, B, C].into_iter().for_each(|node| cluster.trim(node, start));
         let intact = cluster.files_named(A, ".segment");
 
-        for (part, millis) in [(Some(".segment"), 5000), (None, 5000)] {
+        for (part, millis) in [(Some(part), 5000), (None, 5000)] {
             cluster.nodes.values().for_each(|node| node.files.fail_reads_of(part));
             cluster.advance(millis);
         }
         for node in [A, B, C] {
             let segments = cluster.files_named(node, ".segment");
-            assert!(intact.iter().all(|segment| segments.contains(segment)), "{is_trimmed}");
+            assert!(intact.iter().all(|segment| segments.contains(segment)), "{start}");
             assert!(cluster.files_named(node, ".stray").is_empty());
             let progress = cluster.progress(node);
             assert!(!progress.is_damaged && !progress.is_offline);
