@@ -40,10 +40,17 @@ pub(crate) fn is_refusal(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::ResourceBusy
 }
 
+fn refusal_of(error: &io::Error) -> Option<&Refusal> {
+    error.get_ref()?.downcast_ref()
+}
+
+pub(crate) fn lacks_room(error: &io::Error) -> bool {
+    matches!(refusal_of(error), Some(Refusal::NoRoom(_)))
+}
+
 pub(crate) fn lacks_descriptor(error: &io::Error) -> bool {
-    let refusal = error.get_ref().and_then(|cause| cause.downcast_ref());
     error.raw_os_error().is_some_and(|code| TOO_MANY_OPEN_FILES.contains(&code))
-        || matches!(refusal, Some(Refusal::NoDescriptor(_)))
+        || matches!(refusal_of(error), Some(Refusal::NoDescriptor(_)))
 }
 
 /// Whether the error says that a log's bytes are wrong, missing or unreadable.

@@ -30,7 +30,7 @@ use quorate_types::{ErrorCode, MonoTime, Offset};
 use super::scan::Scan;
 use super::{LogFile, LogFiles, SegmentLog};
 use crate::epochs::Epochs;
-use crate::io_errors::{catch_damage, classify};
+use crate::io_errors::{Refusal, catch_damage, classify, is_damage, lacks_room};
 use crate::unreadable::{MAX_BYTES, Readable, quarantine, read_readable};
 
 /// Why entries may be destroyed.
@@ -177,7 +177,6 @@ impl LogFiles {
     }
 
     /// Durably copies the bytes of a segment from a position on, if the disk has room for them.
-    /// Fails if it cannot tell what they are.
     pub(super) fn keep_bytes(&mut self, number: u64, position: u64) -> io::Result<Proof> {
         let (name, kept) = (LogFile::Segment(number), self.unused_kept_file(number));
         let path = self.path(name);
@@ -194,17 +193,23 @@ impl LogFiles {
             let space = self.vfs.space(&self.directory)?;
             let needed = bytes.len() as u64;
             if space.is_some_and(|it| it.available_bytes < needed + it.min_available_bytes()) {
-                return Err(io::ErrorKind::StorageFull.into());
+                return Err(Refusal::NoRoom("the disk is nearly full".into()).into());
             }
-            self.create(kept, &bytes)?.sync()?;
+            self.create(kept, &bytes)?.sync().map_err(|error| self.error(kept, error))?;
             tracing::warn!(
                 "{needed} bytes that are cut from a log are in {}",
                 self.path(kept).display()
             );
             self.sync_directory()
         });
-        if let Err(error) = result {
-            tracing::warn!("the bytes that are cut from {} are not kept: {error}", path.display());
+        match result {
+            Err(error) if is_damage(&error) || lacks_room(&error) => {
+                tracing::warn!(
+                    "the bytes that are cut from {} are not kept: {error}",
+                    path.display()
+                );
+            }
+            result => result?,
         }
         Ok(Proof("it is kept if possible"))
     }
