@@ -284,8 +284,7 @@ impl ReplicaStorage for StoreStorage {
         self.vfs.sync_dir(directory.path())?;
 
         let watermarks = Watermarks::open(self.vfs.clone(), directory, assigned)?;
-        let (vfs, generation) = (self.vfs.clone(), watermarks.generation());
-        let journal = Journal::open(vfs, directory, generation, self.min_shared_syncs)?;
+        let journal = Journal::open(self.vfs.clone(), &watermarks, self.min_shared_syncs)?;
         self.journals.insert(directory.id(), Arc::new(journal));
         self.replicas.set_scrub_position(watermarks.scrub_position());
         self.replicas.lock().watermarks.insert(directory.id(), Arc::new(watermarks));

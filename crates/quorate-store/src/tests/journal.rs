@@ -353,3 +353,27 @@ fn a_segment_that_has_lost_its_end_still_gets_the_entries_of_the_journal() {
     cluster.advance(1000);
     assert_eq!(cluster.files_named(B, ".segment"), cluster.files_named(A, ".segment"));
 }
+
+#[test]
+fn a_replay_keeps_the_entries_of_a_segment_that_is_lost() {
+    for segment_bytes in [1, u64::MAX] {
+        let mut cluster = Cluster::with_journals(&ALL);
+        cluster.node(B).storage.max_segment_bytes = segment_bytes;
+        cluster.elect(&ALL);
+        cluster.commit(A, id(1, 1), "x".repeat(100));
+        cluster.node(B).storage.max_segment_bytes = u64::MAX;
+        cluster.elect(&ALL);
+        cluster.commit(A, id(1, 2), "second");
+        cluster.commit(A, id(1, 3), "journaled");
+        cluster.advance(200);
+        assert!(!cluster.is_in_segment(B, "journaled"));
+
+        let (path, _) = cluster.files_named(B, ".segment").pop().unwrap();
+        cluster.node(B).files.remove(&path).unwrap();
+        cluster.kill(B);
+        assert!(cluster.journals(B).is_empty() && cluster.is_in_segment(B, "journaled"));
+        cluster.assign(B, &[A]);
+        cluster.advance(1000);
+        assert_eq!(cluster.entries_after_power_failure(B).len(), 4);
+    }
+}

@@ -196,6 +196,10 @@ impl Watermarks {
         self.table.lock().get(partition).is_some()
     }
 
+    pub(crate) fn has_commits(&self, partition: PartitionId) -> bool {
+        self.table.lock().get(partition).is_some_and(|it| it.committed != Default::default())
+    }
+
     /// Removes a watermark, durably if a later log of the partition could be measured against it.
     pub(crate) fn remove(&self, partition: PartitionId) {
         let mut table = self.table.lock();

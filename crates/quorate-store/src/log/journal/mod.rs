@@ -7,9 +7,9 @@
 //! 1. **Nothing above the log can tell.** A sync still means that the bytes survive a power
 //!    failure, and a read finds them in the memory. A log syncs its own file before any other
 //!    change.
-//! 2. **A replay brings back nothing that was removed.** It creates no segment, and a truncation or
-//!    a new log of the partition durably cancels the old fragments first. Mending needs no such
-//!    step, because it restores the very same bytes.
+//! 2. **A replay brings back nothing that was removed.** It creates only a segment that its log has
+//!    lost, and a truncation or a new log of the partition durably cancels the old fragments first.
+//!    Mending needs no such step, because it restores the very same bytes.
 //! 3. **A flush does not trust the page cache.** It opens, writes and syncs a segment in one step,
 //!    so the system reports a failed write to it.
 //! 4. **Damage costs only the fragments of one [page](pages).** Their logs then end before their
@@ -38,6 +38,7 @@ use super::files::{LogFile, LogFiles, sync_directory};
 use super::sync::{FinishedSync, LogSync, UnsyncedFile};
 use crate::io_errors::{catch_damage, classify, is_damage, is_refusal};
 use crate::unreadable::{quarantine, read_readable};
+use crate::watermarks::Watermarks;
 
 const PREFIX: &str = "journal-";
 
@@ -110,19 +111,19 @@ struct Writer {
 }
 
 impl Journal {
-    /// Replays and deletes the files of an earlier process. `generation` is higher at each start,
-    /// so that no stale block of a deleted file has valid checksums.
+    /// Replays and deletes the files of an earlier process.
     pub(crate) fn open(
         vfs: Arc<dyn Vfs>,
-        directory: &ReplicaDirectory,
-        generation: u64,
+        watermarks: &Watermarks,
         min_syncs: usize,
     ) -> io::Result<Journal> {
-        let state =
-            State { files: BTreeMap::new(), next_number: generation << 24, is_closed: false };
-        let (directory, limit) = (directory.clone(), AtomicU64::new(0));
+        // The generation is higher at each start, so no stale block of a deleted file has valid
+        // checksums.
+        let next_number = watermarks.generation() << 24;
+        let state = State { files: BTreeMap::new(), next_number, is_closed: false };
+        let (directory, limit) = (watermarks.directory.clone(), AtomicU64::new(0));
         let journal = Journal { vfs, directory, min_syncs, limit, state: state.into() };
-        journal.replay()?;
+        journal.replay(watermarks)?;
         Ok(journal)
     }
 
@@ -139,7 +140,7 @@ impl Journal {
     }
 
     /// One file after the other, so that each frees the room for the next one's bytes.
-    fn replay(&self) -> io::Result<()> {
+    fn replay(&self, watermarks: &Watermarks) -> io::Result<()> {
         let names = self.vfs.list(self.directory.path())?;
         let numbers =
             BTreeSet::from_iter(names.iter().filter_map(|it| parse_journal_name(&it.name)));
@@ -147,6 +148,14 @@ impl Journal {
             return Ok(());
         }
         let existing = BTreeSet::from_iter(names.iter().filter_map(|it| LogFile::parse(&it.name)));
+        let is_in_log = |partition, segment| {
+            let ranges = (partition, LogFile::Range(0, 0))..(partition, LogFile::Header(0));
+            existing.contains(&(partition, LogFile::Segment(segment)))
+                || match existing.range(ranges).next() {
+                    Some(&(_, LogFile::Range(first, last))) => (first..=last).contains(&segment),
+                    _ => segment == 0 && watermarks.has_commits(partition),
+                }
+        };
 
         for number in numbers {
             if self.directory.was_closed_cleanly() {
@@ -155,7 +164,7 @@ impl Journal {
             }
             let file = read_readable(&*self.vfs, &self.path(number), 0..u64::MAX)?;
             for ((partition, segment), runs) in self.decode(number, &file.bytes) {
-                if existing.contains(&(partition, LogFile::Segment(segment))) {
+                if is_in_log(partition, segment) {
                     let mut files =
                         LogFiles::new(self.vfs.clone(), self.directory.path(), partition);
                     if let Err(damage) = catch_damage(write_runs(&mut files, segment, &runs))? {
@@ -164,7 +173,9 @@ impl Journal {
                 }
             }
 
-            // A truncation of this process cancels nothing in the file, so it must not come back.
+            // The name of a new segment must be durable first. A truncation of this process cancels
+            // nothing in the file, so it must not come back.
+            sync_directory(&*self.vfs, self.directory.path())?;
             match file.has_lost_blocks {
                 true => self.quarantine(number, "has unreadable blocks")?,
                 false => self.delete(number)?,
