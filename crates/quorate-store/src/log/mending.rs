@@ -72,6 +72,9 @@ impl SegmentLog {
         let tail = self.segments.tail.start.offset..self.end();
         if self.rest.is_none() && self.holes().iter().any(|hole| tail.contains(hole)) {
             self.begin_segment(self.history().clone(), self.segments.first().number)?;
+
+            // An idle log has no further sync that would include its new range.
+            self.files.sync_directory()?;
         }
         Ok(())
     }

@@ -550,6 +550,7 @@ fn a_lasting_hole_in_the_last_segment_hides_no_later_entry_after_a_crash() {
     [A, B, C].into_iter().for_each(|node| cluster.damage(node, 3, Fault::Flip));
     cluster.advance(10_000);
     for node in [A, B, C] {
+        cluster.node(node).files.crash(Crash::LoseUnsynced);
         cluster.restart(node);
         assert_eq!((cluster.trust(node), cluster.end(node)), (LogTrust::Crashed, 40));
     }
