@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -389,6 +390,11 @@ impl StoreReplica {
         } else if !self.replica.is_offline() {
             self.replica.log_mut().store_high_watermark(high_watermark);
         }
+
+        let log = self.replica.log();
+        let is_whole =
+            log.trust() == LogTrust::Intact && !log.is_damaged() && !log.files.has_losses();
+        log.sizes().is_whole.store(is_whole, Ordering::Relaxed);
     }
 
     fn handle(&mut self, input: Input, round: &mut Round) {

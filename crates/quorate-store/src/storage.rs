@@ -17,7 +17,7 @@ use quorate_metadata::PartitionId;
 use quorate_storage::vfs::{DirEntry, OpenMode, Vfs};
 use quorate_types::{DirectoryId, DiskSpace};
 
-use crate::hosted::{HostedReplica, HostedReplicas};
+use crate::hosted::{HostedReplica, HostedReplicas, Registry};
 use crate::io_errors::{catch_damage, fails_directory};
 use crate::log::{Journal, LogFile, LogFiles, Proof, SegmentLog, parse_journal_name, parse_stray};
 use crate::replica::StoreReplica;
@@ -180,6 +180,14 @@ impl StoreStorage {
         let next_role = replica.next_role.clone();
         let replica = Arc::new(Mutex::new(replica));
         Ok(HostedReplica { replica, directory: directory.id(), sizes, followed: None, next_role })
+    }
+
+    /// Each assigned log has a watermark, also before it is open.
+    fn are_logs_whole(&self, directory: &ReplicaDirectory) -> bool {
+        let Registry { replicas, watermarks, .. } = &*self.replicas.lock();
+        let is_whole = |id| replicas.get(&id).is_some_and(|it| it.sizes.is_whole.load(Relaxed));
+        watermarks[&directory.id()].partitions().into_iter().all(is_whole)
+            && self.found_in(directory).all(|files| files.existing.is_empty())
     }
 
     /// Lets the replicas delete their kept files, where enough other copies are in sync.
@@ -434,6 +442,7 @@ impl ReplicaStorage for StoreStorage {
                 .iter_mut()
                 .for_each(|it| it.available_bytes = it.available_bytes.saturating_sub(bytes));
             journal.on_measured(space);
+            journal.delete_kept(|| self.are_logs_whole(directory))?;
         }
         if space.is_some_and(|space| space.available_bytes < space.total_bytes / RESERVE_DIVISOR) {
             self.free_room(directory);

@@ -86,6 +86,8 @@ pub(crate) struct LogSizes {
     pub reserve: AtomicU64,
     /// A measurement sets this if the directory needs the room of the kept files.
     pub must_free_room: AtomicBool,
+    /// Whether the log has been in sync since its last crash, and has neither damage nor a loss.
+    pub is_whole: AtomicBool,
 }
 
 impl LogSizes {

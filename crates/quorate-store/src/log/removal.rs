@@ -14,7 +14,7 @@
 //! | a copy is kept, or the disk has no room for one | the log must be cut to go on | [`keep_bytes`](LogFiles::keep_bytes) |
 //!
 //! A failed write or sync takes back only its own bytes, and the [journal](super::journal) deletes
-//! a file only after the segments have its bytes.
+//! a file only after the segments have its bytes, or the logs are whole without them.
 
 use std::io;
 use std::sync::atomic::Ordering;

@@ -166,10 +166,18 @@ fn damage_costs_only_its_page_and_the_log_is_mended() {
         }
         assert_eq!(cluster.entries_after_power_failure(B), ["first"]);
         assert!(cluster.progress(B).is_suspect && cluster.is_in_segment(B, &entries[2]));
-        assert_eq!(cluster.files_named(B, ".stray").len(), usize::from(is_unreadable));
 
         cluster.advance(500);
         assert_eq!(cluster.entries_after_power_failure(B)[1..], entries);
+
+        // The file stays until the replica is in sync, and for good if it cannot be read.
+        for (isr, expected) in [(&[A][..], 1), (&ALL, usize::from(is_unreadable))] {
+            cluster.assign(B, isr);
+            cluster.advance(100);
+            let TestNode { storage, directory, .. } = cluster.node(B);
+            storage.measure(directory, &[partition()]).unwrap();
+            assert_eq!(cluster.files_named(B, ".stray").len(), expected);
+        }
     }
 }
 

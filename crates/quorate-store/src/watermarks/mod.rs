@@ -196,6 +196,10 @@ impl Watermarks {
         self.table.lock().get(partition).is_some()
     }
 
+    pub(crate) fn partitions(&self) -> Vec<PartitionId> {
+        self.table.lock().page_numbers.keys().copied().collect()
+    }
+
     pub(crate) fn has_commits(&self, partition: PartitionId) -> bool {
         self.table.lock().get(partition).is_some_and(|it| it.committed != Default::default())
     }

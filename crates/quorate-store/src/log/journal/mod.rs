@@ -13,7 +13,8 @@
 //! 3. **A flush does not trust the page cache.** It opens, writes and syncs a segment in one step,
 //!    so the system reports a failed write to it.
 //! 4. **Damage costs only the fragments of one [page](pages).** Their logs then end before their
-//!    watermarks, and are mended like any other log.
+//!    watermarks, and are mended like any other log. The file is kept as `journal-N.cut.stray`
+//!    until all logs of the directory are in sync, and have lost nothing.
 //! 5. **The journal is only an option.** If it is full, or the disk nearly is, or a flush hangs,
 //!    the logs sync their own files. All that a replay must write fits into the broker's ballast.
 //! 6. **A clean stop leaves no file,** and releases without a journal refuse a directory with one.
@@ -23,7 +24,7 @@ mod pages;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -41,6 +42,7 @@ use crate::unreadable::{quarantine, read_readable};
 use crate::watermarks::Watermarks;
 
 const PREFIX: &str = "journal-";
+const KEPT_SUFFIX: &str = ".cut.stray";
 
 /// Rule 5. One file is being filled, one is being flushed, and a third one may hang.
 const MAX_FILES: usize = 3;
@@ -76,6 +78,8 @@ pub(crate) struct Journal {
 #[derive(Debug)]
 struct State {
     files: BTreeMap<u64, Arc<JournalFile>>,
+    /// The replayed files that have bad pages.
+    kept: Vec<PathBuf>,
     next_number: u64,
     is_closed: bool,
 }
@@ -120,7 +124,8 @@ impl Journal {
         // The generation is higher at each start, so no stale block of a deleted file has valid
         // checksums.
         let next_number = watermarks.generation() << 24;
-        let state = State { files: BTreeMap::new(), next_number, is_closed: false };
+        let state =
+            State { files: BTreeMap::new(), kept: Vec::new(), next_number, is_closed: false };
         let (directory, limit) = (watermarks.directory.clone(), AtomicU64::new(0));
         let journal = Journal { vfs, directory, min_syncs, limit, state: state.into() };
         journal.replay(watermarks)?;
@@ -142,6 +147,9 @@ impl Journal {
     /// One file after the other, so that each frees the room for the next one's bytes.
     fn replay(&self, watermarks: &Watermarks) -> io::Result<()> {
         let names = self.vfs.list(self.directory.path())?;
+        let kept =
+            names.iter().filter(|it| it.name.starts_with(PREFIX) && it.name.ends_with(KEPT_SUFFIX));
+        self.state.lock().kept.extend(kept.map(|it| self.directory.path().join(&it.name)));
         let numbers =
             BTreeSet::from_iter(names.iter().filter_map(|it| parse_journal_name(&it.name)));
         if numbers.is_empty() {
@@ -163,7 +171,8 @@ impl Journal {
                 continue;
             }
             let file = read_readable(&*self.vfs, &self.path(number), 0..u64::MAX)?;
-            for ((partition, segment), runs) in self.decode(number, &file.bytes) {
+            let (segments, has_bad_pages) = self.decode(number, &file.bytes);
+            for ((partition, segment), runs) in segments {
                 if is_in_log(partition, segment) {
                     let mut files =
                         LogFiles::new(self.vfs.clone(), self.directory.path(), partition);
@@ -178,7 +187,8 @@ impl Journal {
             sync_directory(&*self.vfs, self.directory.path())?;
             match file.has_lost_blocks {
                 true => self.quarantine(number, "has unreadable blocks")?,
-                false => self.delete(number)?,
+                false if has_bad_pages => self.keep(number)?,
+                false => self.delete(&self.path(number))?,
             }
         }
         Ok(())
@@ -189,8 +199,25 @@ impl Journal {
         sync_directory(&*self.vfs, self.directory.path())
     }
 
-    /// The bytes that a file has for each segment.
-    fn decode(&self, number: u64, bytes: &[u8]) -> BTreeMap<(PartitionId, u64), Vec<Run>> {
+    fn keep(&self, number: u64) -> io::Result<()> {
+        let (path, kept) = (self.path(number), self.path(number).with_extension(&KEPT_SUFFIX[1..]));
+        self.vfs.rename(&path, &kept).map_err(|error| classify(&path, error))?;
+        self.state.lock().kept.push(kept);
+        sync_directory(&*self.vfs, self.directory.path())
+    }
+
+    /// Rule 4. `are_logs_whole` is called only if there are kept files.
+    pub(crate) fn delete_kept(&self, are_logs_whole: impl FnOnce() -> bool) -> io::Result<()> {
+        let kept = self.state.lock().kept.clone();
+        if !kept.is_empty() && are_logs_whole() {
+            kept.iter().try_for_each(|path| self.delete(path))?;
+            self.state.lock().kept.clear();
+        }
+        Ok(())
+    }
+
+    /// The bytes that a file has for each segment, and whether it has bad pages.
+    fn decode(&self, number: u64, bytes: &[u8]) -> (BTreeMap<(PartitionId, u64), Vec<Run>>, bool) {
         let mut segments = BTreeMap::<_, Vec<Run>>::new();
         let bad_pages = pages::read(self.seed(number), bytes, |to, data| {
             let runs = segments.entry((to.partition, to.segment)).or_default();
@@ -207,13 +234,12 @@ impl Journal {
                 bad_pages.len()
             );
         }
-        segments
+        (segments, !bad_pages.is_empty())
     }
 
-    fn delete(&self, number: u64) -> io::Result<()> {
-        let path = self.path(number);
-        match self.vfs.remove(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(classify(&path, error)),
+    fn delete(&self, path: &Path) -> io::Result<()> {
+        match self.vfs.remove(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(classify(path, error)),
             _ => sync_directory(&*self.vfs, self.directory.path()),
         }
     }
@@ -392,7 +418,7 @@ impl Journal {
         // The file stays known until its deletion is durable, so a cancellation cannot miss it.
         let mut writer = file.writer.lock();
         if !writer.is_closed {
-            self.delete(file.number)?;
+            self.delete(&file.path)?;
             (writer.is_closed, writer.file) = (true, None);
             self.state.lock().files.remove(&file.number);
         }
