@@ -316,10 +316,14 @@ impl<R: Replication> DataSimulation<R> {
         let config = node.broker().lifecycle().config();
         let is_marked_clean = config.previous_broker_epoch.is_some();
         self.invariants.on_start(config.incarnation, broker.stopped_cleanly, is_marked_clean);
+        let files: Arc<dyn Vfs> = match self.store_cast {
+            Some(_) => Arc::new(self.store.permissions.watch(id, broker.files.clone())),
+            None => Arc::new(broker.files.clone()),
+        };
         broker.process = Some(DataProcess {
             pid,
             incarnation: config.incarnation,
-            storage: R::new_storage(Arc::new(broker.files.clone())),
+            storage: R::new_storage(files),
             appends: Vec::new(),
             job: None,
             has_recovered: false,

@@ -72,7 +72,10 @@ impl<R: Replication> DataSimulation<R> {
             }
             Disaster::MissedBroker => self.recover_twice(&brokers)?,
             Disaster::NewAddresses => self.move_controllers(&brokers)?,
-            Disaster::AllMetadata => self.recover_from_backup(&brokers)?,
+            Disaster::AllMetadata => {
+                let backup = self.back_up_metadata()?;
+                self.recover_from(backup)?;
+            }
         }
 
         self.request_topic_until("after-the-recovery", &brokers)?;
@@ -146,7 +149,7 @@ impl<R: Replication> DataSimulation<R> {
         self.nodes.start_all()
     }
 
-    fn recover_from_backup(&mut self, brokers: &[NodeId]) -> CheckResult {
+    pub(super) fn back_up_metadata(&mut self) -> Result<Vec<SourceDisk>, InvariantViolation> {
         // Records are safe only if no ISR has changed since the backup.
         let mut backup = Vec::new();
         self.wait_until("the partitions do not change for a while", |this| {
@@ -158,11 +161,16 @@ impl<R: Replication> DataSimulation<R> {
             this.run_for(this.nodes.cluster.spec.session_timeout)?;
             Ok(!backup.is_empty() && this.image().topics() == image.topics())
         })?;
+        Ok(backup)
+    }
 
+    /// Loses all metadata logs, and recovers the quorum from a backup.
+    pub(super) fn recover_from(&mut self, backup: Vec<SourceDisk>) -> CheckResult {
+        let brokers = self.brokers();
         self.lose_controllers()?;
-        self.stop_brokers(brokers)?;
+        self.stop_brokers(&brokers)?;
         for id in brokers {
-            self.nodes.remove_metadata_log(*id)?;
+            self.nodes.remove_metadata_log(id)?;
         }
         self.nodes.recover(backup)?;
         self.nodes.start_all()

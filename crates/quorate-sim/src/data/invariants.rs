@@ -322,6 +322,12 @@ impl DataInvariants {
         result.map_err(|detail| violation(BEST_COPY_WINS, id, detail))
     }
 
+    /// Whether a write was acknowledged or consumed at this offset, and is not lost.
+    pub(super) fn is_committed(&self, id: PartitionId, offset: Offset, write: ClientWrite) -> bool {
+        let committed = self.partitions.get(&id).and_then(|history| history.committed.get(&offset));
+        committed.is_some_and(|committed| committed.write == write)
+    }
+
     /// The offset of the last write that was acknowledged or consumed.
     pub(super) fn last_committed_offset(&self, id: PartitionId) -> Offset {
         let last =

@@ -68,14 +68,16 @@
 //! - An `After` read on any replica sees the write of its token, and the writes before it.
 //! - Each request gets exactly one response, and each replica serves reads after the faults.
 //! - A damaged replica is rebuilt without a restart when another replica leads.
+//! - No node deletes, cuts or overwrites its last copy of an acknowledged write, unless the
+//!   operator's last settings and moves allow that. The simulated disk checks each such change.
 //!
 //! With [states](crate::RunOptions::has_states), the replicas also write and copy checkpoints, and
 //! their states fail or are slow. Each reply and each read must then equal a replay of the log.
 //!
-//! A run with the default settings ends with an outage in which bits flip, bytes become unreadable,
-//! files are cut or deleted, disks are restored, or a machine stays dead. Each entry keeps a good
-//! copy. So no write may be lost, no election may raise an alarm, and the partitions must return
-//! and become whole without an operator.
+//! A run with the default settings ends with an outage in which bits flip, bytes or all disks become
+//! unreadable, files are cut or deleted, disks are restored, or a machine stays dead. No write may
+//! be lost, no election may raise an alarm, and the partitions must return without an operator.
+//! They must also become whole, unless the same entry is damaged everywhere.
 //!
 //! Then one node's disk becomes slow or hangs, its links fail in one direction, or its clock jumps.
 //! Each partition must serve writes and `Latest` reads again within 2 s, or within 45 s if the sick
@@ -83,6 +85,9 @@
 //!
 //! Other runs end with a retention by time instead, one wrong clock and power failures. No entry
 //! may expire early, and all must leave the disks. So must a deleted topic, in every run.
+//!
+//! Finally, a node misses the operator's last change: it is cut off, or the controllers are
+//! restored from a backup or a snapshot. Or a topic with states asks to keep all commands.
 //!
 //! The promises about tokens and reads end for a write that an election has [lost](LostWrites). A
 //! leader without which an election was forced may also serve stale reads.

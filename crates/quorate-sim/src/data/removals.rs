@@ -23,18 +23,24 @@ impl<R: Replication> DataSimulation<R> {
     /// Takes all replicas from one broker, and gives them back, so that it copies them anew.
     pub(super) fn reassign_partitions(&mut self) -> CheckResult {
         let brokers = self.shuffled_brokers();
-        let moved = brokers[0];
         self.producers.iter_mut().for_each(|producer| producer.is_paused = false);
+        self.maybe_cut_power(brokers[0])?;
+        self.remove_replicas(&brokers)?;
+        self.maybe_cut_power(brokers[0])?;
+        self.return_replicas(&brokers)?;
+        self.maybe_cut_power(brokers[0])
+    }
 
-        self.maybe_cut_power(moved)?;
+    /// Takes all replicas from the first broker.
+    pub(super) fn remove_replicas(&mut self, brokers: &[NodeId]) -> CheckResult {
         self.reassign(&brokers[1..])?;
-        self.wait_until(CLOSED, |this| Ok(this.has_closed_replicas(moved)))?;
-        self.maybe_cut_power(moved)?;
+        self.wait_until(CLOSED, |this| Ok(this.has_closed_replicas(brokers[0])))
+    }
 
-        self.brokers.entry(moved).and_modify(|broker| broker.forget_log_ends());
-        self.invariants.on_replicas_removed(moved);
-        self.reassign(&brokers)?;
-        self.maybe_cut_power(moved)
+    pub(super) fn return_replicas(&mut self, brokers: &[NodeId]) -> CheckResult {
+        self.brokers.entry(brokers[0]).and_modify(|broker| broker.forget_log_ends());
+        self.invariants.on_replicas_removed(brokers[0]);
+        self.reassign(brokers)
     }
 
     /// Replaces the topic by another one with the same name, which must not inherit any entry.
@@ -45,6 +51,7 @@ impl<R: Replication> DataSimulation<R> {
         self.maybe_cut_power(brokers[0])?;
 
         self.nodes.note(None, || "an operator deletes the topic");
+        self.store.permissions.on_topic_deleted(old);
         let topics = vec![DeleteTopicState { name: None, topic_id: old.0, ..Default::default() }];
         let request = DeleteTopicsRequest { topics, timeout_ms: 1000, ..Default::default() };
         self.wait_until("a topic can be deleted", |this| {

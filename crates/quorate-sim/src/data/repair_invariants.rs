@@ -141,6 +141,7 @@ impl<R: Replication> DataSimulation<R> {
 
         for broker in removed {
             self.brokers.entry(broker).and_modify(|broker| broker.on_replica_moved(id));
+            self.store.permissions.set_moved(id, broker, true);
         }
         Ok(())
     }

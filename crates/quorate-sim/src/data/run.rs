@@ -261,7 +261,12 @@ impl<R: Replication> Workload for DataSimulation<R> {
                 self.if_store(story)?;
             }
         }
-        self.if_store(DataSimulation::wait_for_responses)
+        self.if_store(DataSimulation::wait_for_responses)?;
+
+        if has_removals && is_safe && self.faults.disaster.is_none() {
+            self.if_store(DataSimulation::run_lost_change)?;
+        }
+        Ok(())
     }
 
     fn into_stats(self) -> (Simulation<KafkaCluster>, DataStats) {

@@ -223,6 +223,11 @@ impl<R: Replication> DataSimulation<R> {
             let id = change.id;
             let partition = &change.partition;
             self.nodes.note(None, || format!("partition {}: {partition:?}", id.index));
+            for &broker in self.brokers.keys() {
+                if partition.is_in_isr(broker) || !partition.has_replica(broker) {
+                    self.store.permissions.set_moved(id, broker, !partition.has_replica(broker));
+                }
+            }
             self.check_logs(id)?;
             if self.invariants.has_pending_election(id) {
                 self.forget_copied_ends(id);

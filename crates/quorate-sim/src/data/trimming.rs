@@ -40,6 +40,7 @@ impl<R: Replication> DataSimulation<R> {
         let kept = [0, 1, 5, 30, 200][self.nodes.rng.index(5)];
         let offset = Offset((high_watermark.0 - kept).max(0));
         self.nodes.note(Some(broker), || format!("trims partition {} to {offset}", id.index));
+        self.store.permissions.on_trim(id, offset);
         self.change_files(broker, 100, |storage| R::trim(storage, id, offset));
         Ok(())
     }

@@ -1,7 +1,8 @@
 //! Outages in which disks lie: flipped bits, unreadable bytes, cut and deleted files, and restores.
 //!
-//! Each story leaves a good copy of every acknowledged entry, and lies outside the blind spot of
-//! the watermarks. So no write may be lost, no election may raise an alarm, and no operator helps.
+//! Each story lies outside the blind spot of the watermarks, and all but one leave a good copy of
+//! every acknowledged entry. So no write may be lost, no election may raise an alarm, and the
+//! partitions return without an operator.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -28,6 +29,11 @@ pub(in crate::data) const TIMEOUT_SESSIONS: u32 = 2;
 
 /// Longer than the blind spot, and than the pauses of the producers.
 const QUIET_TIME: Duration = Duration::from_millis(500);
+
+/// The scrub needs a few seconds to find a damaged entry, and the replica to give up on its peers.
+const LASTING_DAMAGE_TIME: Duration = Duration::from_secs(12);
+
+const JOURNAL_FLUSH_TIME: Duration = Duration::from_secs(3);
 
 const MAX_RETURN_TIME: Duration = Duration::from_secs(20);
 
@@ -85,11 +91,14 @@ impl DataSimulation<Store> {
     pub(in crate::data) fn run_disk_faults(&mut self) -> CheckResult {
         let alarms = self.invariants.unclean_elections();
         let brokers = self.shuffled_brokers();
-        match self.nodes.rng.index(5) {
+        match self.nodes.rng.index(8) {
             0 => self.damage_running_replicas(&brokers)?,
             1 => self.damage_stopped_replicas(&brokers)?,
             2 => self.lose_machine_in_power_failure(&brokers)?,
             3 => self.hide_only_good_copy(&brokers)?,
+            4 => self.fail_all_reads(&brokers)?,
+            5 => self.cut_running_followers()?,
+            6 => self.damage_all_copies(&brokers)?,
             _ => self.restore_two_disks(&brokers)?,
         }
 
@@ -116,6 +125,80 @@ impl DataSimulation<Store> {
         let count = [1, 3][self.nodes.rng.index(2)];
         self.damage_different_entries(&brokers[..count]);
         self.run_for(QUIET_TIME)
+    }
+
+    /// The disks fail one after the other, so a peer may still supply an entry.
+    fn fail_all_reads(&mut self, brokers: &[NodeId]) -> CheckResult {
+        self.write_and_rest()?;
+        self.set_producers_paused(false);
+        for &broker in brokers {
+            self.run_for(QUIET_TIME)?;
+            self.nodes.note(Some(broker), || "cannot read its disk");
+            self.note_damaged_disk(broker);
+            self.brokers[&broker].files.fail_reads_of(Some(""));
+        }
+        self.run_for(Duration::from_secs(5))?;
+        self.brokers.values().for_each(|broker| broker.files.fail_reads_of(None));
+        self.run_for(QUIET_TIME)
+    }
+
+    /// Both followers lose their last byte, and have the only good copies of an earlier entry.
+    fn cut_running_followers(&mut self) -> CheckResult {
+        self.write_and_rest()?;
+        for id in self.partitions.clone() {
+            let leader = self.image().topics().partition(id).and_then(|state| state.leader);
+            let mut damaged = BTreeSet::from([self.invariants.last_committed_offset(id).0]);
+            for broker in self.brokers() {
+                self.note_damaged_disk(broker);
+                let disk = self.brokers[&broker].files.clone();
+                if leader == Some(broker) {
+                    self.damage_segment(broker, id, self.common_start(id), &mut damaged);
+                } else if let Some(SegmentFile { path, bytes, .. }) = segments_of(&disk, id).pop() {
+                    self.nodes.note(Some(broker), || format!("{} is cut", path.display()));
+                    cut_file(&disk, &path, Some(bytes - 1));
+                    self.invariants.on_replica_failed(id, broker);
+                }
+            }
+        }
+        self.expect_writes()
+    }
+
+    /// No replica can mend one entry until the operator restores it. The writes must go on
+    /// meanwhile, also after a restart. A state trims the entry unless a retention keeps it.
+    fn damage_all_copies(&mut self, brokers: &[NodeId]) -> CheckResult {
+        self.write_and_rest()?;
+        let id = self.partitions[0];
+        let offset = self.invariants.last_committed_offset(id).0 - 1;
+        let mut intact = Vec::new();
+        for &broker in brokers {
+            self.note_damaged_disk(broker);
+            let disk = self.brokers[&broker].files.clone();
+            for SegmentFile { path, entries, .. } in segments_of(&disk, id) {
+                if let Some(&(_, position)) = entries.iter().find(|(at, _)| *at == offset) {
+                    self.nodes.note(Some(broker), || format!("has damage at offset {offset}"));
+                    let bytes = disk.read_all(&path, u64::MAX);
+                    let byte = bytes.expect("the disk has no faults")[position as usize];
+                    flip_bit(&disk, &path, position, 0);
+                    intact.push((disk.clone(), path, position, byte));
+                }
+            }
+        }
+        self.run_for(LASTING_DAMAGE_TIME)?;
+
+        if !self.store.has_states() {
+            self.stop_in_any_way(brokers)?;
+            self.nodes.start_all()?;
+        }
+        self.expect_writes()?;
+        if !self.store.has_states() || self.store.retention_bytes.is_some() {
+            for (disk, path, position, byte) in intact {
+                let bytes = disk.read_all(&path, u64::MAX).unwrap_or_default();
+                if bytes.get(position as usize) == Some(&(byte ^ 1)) {
+                    flip_bit(&disk, &path, position, 0);
+                }
+            }
+        }
+        Ok(())
     }
 
     fn damage_stopped_replicas(&mut self, brokers: &[NodeId]) -> CheckResult {
@@ -179,6 +262,12 @@ impl DataSimulation<Store> {
     }
 
     fn restore_two_disks(&mut self, brokers: &[NodeId]) -> CheckResult {
+        // A clean stop makes the snapshot's journal stale. If the third node has also trimmed those
+        // entries, nobody can mend them, and the election waits for an operator.
+        if self.store.retention_bytes.is_some() || self.store.has_states() {
+            self.run_for(JOURNAL_FLUSH_TIME)?;
+        }
+
         let restored = &brokers[..2];
         let snapshots = Vec::from_iter(restored.iter().map(|id| self.brokers[id].files.copy()));
         self.write_and_rest()?;
@@ -198,11 +287,7 @@ impl DataSimulation<Store> {
     /// Damages one entry or segment of each partition on each broker, but no entry twice.
     fn damage_different_entries(&mut self, brokers: &[NodeId]) {
         for id in self.partitions.clone() {
-            // An entry that another replica has trimmed may have no second copy.
-            let logs = self.brokers.values().map(|broker| segments_of(&broker.files, id));
-            let starts = logs.map(|log| log.first().map_or(i64::MAX, |first| first.entries[0].0));
-            let common_start = starts.max().unwrap_or_default();
-
+            let common_start = self.common_start(id);
             let mut damaged = BTreeSet::new();
             for &broker in brokers {
                 self.note_damaged_disk(broker);
@@ -212,6 +297,13 @@ impl DataSimulation<Store> {
                 self.damage_checkpoint(brokers[0], id);
             }
         }
+    }
+
+    /// An entry that another replica has trimmed may have no second copy.
+    fn common_start(&self, id: PartitionId) -> i64 {
+        let logs = self.brokers.values().map(|broker| segments_of(&broker.files, id));
+        let starts = logs.map(|log| log.first().map_or(i64::MAX, |first| first.entries[0].0));
+        starts.max().unwrap_or_default()
     }
 
     fn damage_checkpoint(&mut self, broker: NodeId, id: PartitionId) {
@@ -315,7 +407,7 @@ impl DataSimulation<Store> {
     }
 
     /// Afterwards, the watermarks of all running replicas cover their logs.
-    fn write_and_rest(&mut self) -> CheckResult {
+    pub(super) fn write_and_rest(&mut self) -> CheckResult {
         self.expect_writes()?;
         self.run_for(QUIET_TIME)?;
         self.set_producers_paused(true);
@@ -347,7 +439,7 @@ impl DataSimulation<Store> {
         })
     }
 
-    fn expect(
+    pub(super) fn expect(
         &mut self,
         invariant: &'static str,
         is_reached: impl FnMut(&mut Self) -> Result<bool, InvariantViolation>,

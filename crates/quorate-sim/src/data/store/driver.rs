@@ -111,8 +111,9 @@ impl DataSimulation<Store> {
         self.store.processes.remove(&broker);
     }
 
-    /// Schedules the stores whose storage has changed a replica.
+    /// Checks the disks, and schedules the stores whose storage has changed a replica.
     pub(in crate::data) fn serve_stores(&mut self) -> CheckResult {
+        self.check_disks()?;
         let woken = self.store.processes.iter().filter(|(_, process)| process.is_woken.take());
         for broker in Vec::from_iter(woken.map(|(broker, _)| *broker)) {
             self.observe_replicas(broker)?;
@@ -316,6 +317,9 @@ impl DataSimulation<Store> {
 
             if let Some(before) = process.observed.insert(id, now) {
                 self.compare_observations(broker, id, before, now)?;
+            }
+            for entry in &appended {
+                self.store.permissions.on_stored(id, entry.offset, self.nodes.now);
             }
             appended.iter().try_for_each(|entry| self.on_stored(broker, id, entry))?;
         }

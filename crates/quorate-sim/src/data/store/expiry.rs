@@ -13,6 +13,7 @@ use quorate_protocol::messages::incremental_alter_configs::{
 use quorate_types::{MonoTime, Offset, TopicId};
 
 use super::Store;
+use super::destruction::TimeRetention;
 use crate::data::invariants::violation;
 use crate::data::run::TOPIC;
 use crate::data::simulation::DataSimulation;
@@ -38,8 +39,7 @@ impl DataSimulation<Store> {
     /// Sets a retention on a topic in use, while one clock is wrong and nodes lose power.
     pub(in crate::data) fn run_expiry(&mut self) -> CheckResult {
         self.pause_max = STEP;
-        self.nodes.machines.values_mut().for_each(|machine| machine.clock_offset_ms = 0);
-        self.run_for(self.nodes.cluster.spec.session_timeout)?;
+        self.correct_clocks()?;
 
         let machines = Vec::from_iter(self.brokers().into_iter().chain(self.nodes.controllers()));
         let wrong = machines[self.nodes.rng.index(machines.len())];
@@ -52,13 +52,12 @@ impl DataSimulation<Store> {
         let setting_step = self.nodes.rng.below(16);
         if self.store.has_states() {
             // Until a node knows of the retention, it rightly trims up to its checkpoint.
-            self.set_retention()?;
-            self.run_for(STEP)?;
+            self.set_retention(TimeRetention::Of(RETENTION))?;
         }
         self.set_producers_paused(false);
         for step in 0..32 {
-            if step == setting_step {
-                self.set_retention()?;
+            if step == setting_step && !self.store.has_states() {
+                self.set_retention(TimeRetention::Of(RETENTION))?;
             }
             if self.nodes.rng.one_in(16) {
                 let broker = self.random_broker();
@@ -84,13 +83,23 @@ impl DataSimulation<Store> {
         })
     }
 
-    /// After a recovery, the runbook then ends the pause in trimming.
-    fn set_retention(&mut self) -> CheckResult {
-        let value = RETENTION.as_millis().to_string();
-        self.configure(&ConfigResource::topic(TOPIC), "retention.ms", Some(&value))?;
+    /// Returns when no node may trim by the earlier retention any more.
+    pub(super) fn set_retention(&mut self, retention: TimeRetention) -> CheckResult {
+        self.nodes.note(None, || format!("an operator changes the retention: {retention:?}"));
+        let value = match retention {
+            TimeRetention::Unset => None,
+            TimeRetention::ForEver => Some("-1".to_owned()),
+            TimeRetention::Of(time) => Some(time.as_millis().to_string()),
+        };
+        self.begin_retention(retention);
+        self.configure(&ConfigResource::topic(TOPIC), "retention.ms", value.as_deref())?;
+
+        // After a recovery, the runbook then ends the pause in trimming.
         if self.faults.disaster.is_some() {
             self.configure(&ConfigResource::cluster(), TRIMMING_PAUSED_CONFIG, None)?;
         }
+        self.run_for(self.nodes.cluster.spec.heartbeat_interval * 4)?;
+        self.end_earlier_retention();
         Ok(())
     }
 

@@ -12,17 +12,22 @@
 //! | [`faults`] | the faults that only a store meets |
 //! | [`disk_faults`] | damages and restores disks, and checks that the partitions return |
 //! | [`expiry`] | sets a retention by time, and checks what leaves the disks |
+//! | [`watched_disk`], [`destruction`] | see each write that leaves a file, and judge whether it may |
+//! | [`lost_changes`] | hides the operator's last change from a node |
 //! | [`states`] | gives each replica a state, and compares it with a replay |
 //! | [`sick_nodes`] | makes one node slow, hung or deaf, and checks that the partitions go on |
 
 mod connections;
+mod destruction;
 pub(super) mod disk_faults;
 mod driver;
 mod expiry;
 mod faults;
+mod lost_changes;
 mod reads;
 mod sick_nodes;
 mod states;
+mod watched_disk;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +43,7 @@ use quorate_store::{SegmentLog, StoreStorage, encode_write};
 use quorate_types::{ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, WallTime};
 
 use self::connections::{Connection, Direction};
+use self::destruction::Permissions;
 use self::driver::StoreProcess;
 use self::reads::Commits;
 use self::sick_nodes::{LastService, Sickness};
@@ -152,6 +158,7 @@ pub(super) struct StoreState {
     pub(super) retention_bytes: Option<u64>,
     /// How often a process has replaced a failed replica.
     pub(super) rebuilt_replicas: u64,
+    pub(super) permissions: Permissions,
     /// `None` without states.
     checkpoint_limits: Option<(u64, Duration)>,
     state_faults: BTreeMap<NodeId, StateFaults>,

@@ -32,7 +32,7 @@ pub(super) struct WriteHistory {
     /// The attempts that have reached a node, and were not refused as having no effect.
     effective_attempts: u32,
     is_stored: bool,
-    tokens: Vec<Token>,
+    pub(super) tokens: Vec<Token>,
 }
 
 /// One attempt of a write.
