@@ -98,8 +98,7 @@ impl SegmentLog {
 
         self.abandon_files();
         let cause = format!("no replica has the damaged entry of {}", self.files.partition);
-        let last = self.rest.as_ref().map_or(self.segments.tail.number, |rest| rest.last);
-        self.rest = Some(Rest { cause, last, is_mendable: false });
+        self.rest = Some(Rest { cause, last: self.segments.tail.number, is_mendable: false });
         self.segments.end_with(scan);
         self.cut_rest().or_else(|error| if fails_directory(&error) { Err(error) } else { Ok(()) })
     }
@@ -170,10 +169,11 @@ impl SegmentLog {
         for mut scan in scans {
             let end = self.segments.end_of(scan.number);
             let entries = supply.matching(&scan, &self.history().epochs, end);
-            if let Some(first) = entries.first() {
-                let end = scan.bytes + entries.iter().map(stored_bytes).sum::<u64>();
-                let segment = self.segments.containing(first.offset);
-                assert!(end <= segment.bytes, "the supplied entries are longer than the lost ones");
+
+            // Longer entries would overwrite good ones. A segment from another replica can end
+            // elsewhere than this log's.
+            let bytes = scan.bytes + entries.iter().map(stored_bytes).sum::<u64>();
+            if !entries.is_empty() && bytes <= self.segments.containing(scan.end().offset).bytes {
                 scan.write(&mut self.files, entries)?;
                 has_mended = true;
             }

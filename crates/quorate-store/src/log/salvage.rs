@@ -13,11 +13,11 @@ use std::io;
 use quorate_broker::replicas::{LogEntry, LogPosition, ReplicaLog};
 
 use super::recovery::Rest;
-use super::scan::Scan;
+use super::scan::{BadRecord, Scan};
 use super::segments::Depth;
 use super::{LogFile, LogFiles, SegmentLog};
 use crate::history::LogHistory;
-use crate::io_errors::catch_damage;
+use crate::io_errors::{Refusal, catch_damage};
 use crate::unreadable::read_readable;
 
 impl SegmentLog {
@@ -29,30 +29,28 @@ impl SegmentLog {
             numbers.retain(|number| (first..=last).contains(number));
         }
         while let Some(&first) = numbers.first()
-            && catch_damage(Scan::new(&self.files, first))?.is_err()
+            && self.confirm_damage(first, |log| Scan::new(&log.files, first))?.is_none()
         {
-            self.files.check_reads(first)?;
             self.files.quarantine(LogFile::Segment(numbers.remove(0)), "has a damaged header")?;
         }
 
         let [first, last] = [numbers.first(), numbers.last()].map(|it| it.copied().unwrap_or(0));
         let mut range = (first, last);
-        let mut saved = self.read_checkpoint_history()?;
         let bad = loop {
             self.files.replace_ranges(range)?;
-            let bad = self.read_segments(range, Depth::Entries)?;
-            let end = self.history().end();
-            saved.take_if(|saved| saved.end().offset <= end.offset || !saved.epochs.contains(end));
+            let bad = self.read_up_to_damage(range)?;
 
             // A copy begins after the stored segments, and one copy is enough.
-            let Some(saved) = saved.as_ref().filter(|_| range.0 <= last) else {
-                break bad;
-            };
-            self.files.check_reads(self.segments.tail.number)?;
-            range = self.skip_damage(saved, last)?;
+            let number = self.segments.tail.number;
+            match self.confirm_damage(number, SegmentLog::read_checkpoint_history)? {
+                Some(saved) if range.0 <= last && self.is_covered_by(&saved) => {
+                    range = self.skip_damage(&saved, last)?;
+                }
+                _ => break bad,
+            }
         };
 
-        for number in self.excluded_segments() {
+        for number in self.excluded_segments().into_iter().filter(|number| *number < range.0) {
             self.files.quarantine(LogFile::Segment(number), "is left out by the salvage")?;
         }
         let cause = bad.map_or_else(
@@ -69,16 +67,41 @@ impl SegmentLog {
         self.measure_other_files()
     }
 
-    /// The history in the checkpoint, if that file is whole and agrees with the watermark.
-    fn read_checkpoint_history(&self) -> io::Result<Option<LogHistory>> {
-        let history = self.checkpoint.files.open().and_then(|file| {
-            let (history, _, mut state) = file.read(&|| Ok(()))?;
-            io::copy(&mut state, &mut io::sink()).map(|_| history)
-        });
-        let committed = &self.watermark.get().committed;
-        Ok(catch_damage(history)?
-            .ok()
-            .filter(|it| committed.agrees_with(&it.epochs) != Some(false)))
+    /// `None` only if the damage is still there after the disk has read a segment, because a failed
+    /// read looks like damage.
+    fn confirm_damage<T>(
+        &self,
+        number: u64,
+        read: impl Fn(&SegmentLog) -> io::Result<T>,
+    ) -> io::Result<Option<T>> {
+        let retry = |_| self.files.check_reads(number).and_then(|()| read(self));
+        Ok(catch_damage(catch_damage(read(self))?.or_else(retry))?.ok())
+    }
+
+    /// Reads until two attempts end at the same entry.
+    fn read_up_to_damage(&mut self, range: (u64, u64)) -> io::Result<Option<BadRecord>> {
+        let mut earlier_end = None;
+        loop {
+            let bad = self.read_segments(range, Depth::Entries)?;
+            if bad.is_none() || earlier_end.replace(self.end()) == Some(self.end()) {
+                return Ok(bad);
+            }
+            self.files.check_reads(self.segments.tail.number.max(range.0))?;
+        }
+    }
+
+    /// Verifies the whole checkpoint.
+    fn read_checkpoint_history(&self) -> io::Result<LogHistory> {
+        let file = self.checkpoint.files.open()?;
+        let (history, _, mut state) = file.read(&|| Ok(()))?;
+        io::copy(&mut state, &mut io::sink()).map(|_| history)
+    }
+
+    /// Whether a checkpoint with this history has the readable prefix, and more of the same log.
+    fn is_covered_by(&self, saved: &LogHistory) -> bool {
+        saved.end().offset > self.end()
+            && saved.epochs.contains(self.history().end())
+            && self.watermark.get().committed.agrees_with(&saved.epochs) != Some(false)
     }
 
     /// Returns a range that begins after the readable prefix, but not after the checkpoint.
@@ -129,6 +152,10 @@ fn find_entries(files: &LogFiles, number: u64, end: LogPosition) -> io::Result<V
 
         // A user's bytes can look like records, but no earlier run reaches as far as the real one.
         let runs = runs.filter(|(_, entries)| !entries.is_empty());
-        Ok(runs.min_by_key(|(position, _)| Reverse(*position)).unwrap_or_default().1)
+        let (_, entries) = runs.min_by_key(|(position, _)| Reverse(*position)).unwrap_or_default();
+        if reader.has_read_error && !file.has_lost_blocks {
+            return Err(Refusal::NoReads("a read has failed, so try again".into()).into());
+        }
+        Ok(entries)
     })
 }

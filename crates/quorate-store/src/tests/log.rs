@@ -9,7 +9,7 @@ use quorate_storage::vfs::{OpenMode, OsVfs};
 use quorate_types::Rng;
 
 use super::*;
-use crate::log::{LogFile, LogFiles, SegmentLimits};
+use crate::log::{LogFile, LogFiles, SegmentLimits, Supply};
 use crate::watermarks::{WatermarkSlot, Watermarks};
 
 fn open_in(vfs: Arc<dyn Vfs>, directory: &Path, was_clean: bool) -> io::Result<SegmentLog> {
@@ -337,4 +337,36 @@ fn a_trim_mends_the_header_of_the_new_first_segment() {
     assert_eq!(log.segments.numbers(), last..=last);
     let (found, error) = read_all(&open(&disk, true).unwrap());
     assert!(error.is_none() && !found.is_empty() && entries.ends_with(&found), "{error:?}");
+}
+
+#[test]
+fn a_salvage_whose_reads_fail_changes_nothing() {
+    let disk = MemVfs::new();
+    let mut log = open(&disk, true).unwrap();
+    (0..14).for_each(|offset| log.append(&[entry(Offset(offset), 0, 20)]).unwrap());
+    log.sync().unwrap();
+    let entries = read_all(&log).0;
+
+    disk.open(Path::new(&format!("/data/{}.salvage", partition())), OpenMode::Write).unwrap();
+    disk.fail_reads_of(Some(""));
+    assert_eq!(open(&disk, true).unwrap_err().kind(), ResourceBusy);
+    disk.fail_reads_of(None);
+    assert_eq!(read_all(&open(&disk, true).unwrap()).0.len(), entries.len());
+}
+
+#[test]
+fn supplied_entries_that_are_longer_than_their_hole_mend_nothing() {
+    let (disk, entries) = written_log(14);
+    let (path, bytes) = disk.files().remove(1);
+    let mut log = open(&disk, true).unwrap();
+    disk.open(&path, OpenMode::Write).unwrap().truncate(bytes.len() as u64 - 1).unwrap();
+    read_all(&log);
+    log.find_holes().unwrap();
+
+    let lost = entries.iter().find(|entry| entry.offset == log.holes()[0]).unwrap();
+    let start = LogPosition { offset: lost.offset, last_epoch: log.epoch_at(lost.offset - 1) };
+    for (bytes, is_mended) in [(21, false), (20, true)] {
+        let entries = vec![entry(lost.offset, lost.epoch.0, bytes)];
+        assert_eq!(log.mend(&Supply { start, entries, ..Supply::default() }).unwrap(), is_mended);
+    }
 }
