@@ -148,7 +148,7 @@ fn state_problem(node: NodeId, id: PartitionId, problem: StateProblem) -> Proble
             FailedState,
             format!(
                 "does not use the checkpoint {id}.checkpoint.*.stray, because its log lacks the entries \
-                 after that one; restore it together with the log's other files, or delete it"
+                 after that one; restore a newer checkpoint or the node's whole directory, and delete that file"
             ),
         ),
         StateProblem::Restoring => (SlowState, "is being restored or copied".to_owned()),
