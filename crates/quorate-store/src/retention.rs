@@ -292,7 +292,7 @@ impl Retention {
         }
         let _ = replica.call_log(|log| {
             log.files.delete_kept(proof)?;
-            due.map_or(Ok(()), |due| log.files.delete_strays(due))?;
+            due.map_or(Ok(()), |due| log.files.delete_strays(".stray", due))?;
             log.measure_other_files()
         });
     }

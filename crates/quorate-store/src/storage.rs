@@ -17,9 +17,11 @@ use quorate_metadata::PartitionId;
 use quorate_storage::vfs::{DirEntry, OpenMode, Vfs};
 use quorate_types::{DirectoryId, DiskSpace};
 
-use crate::hosted::{HostedReplica, HostedReplicas, Registry};
+use crate::hosted::{HostedReplica, HostedReplicas};
 use crate::io_errors::{catch_damage, fails_directory};
-use crate::log::{Journal, LogFile, LogFiles, Proof, SegmentLog, parse_journal_name, parse_stray};
+use crate::log::{
+    Journal, LogFile, LogFiles, NO_PARTITION, Proof, SegmentLog, parse_journal_name, parse_stray,
+};
 use crate::replica::StoreReplica;
 use crate::round::Round;
 use crate::state::ReplicaState;
@@ -182,12 +184,17 @@ impl StoreStorage {
         Ok(HostedReplica { replica, directory: directory.id(), sizes, followed: None, next_role })
     }
 
-    /// Each assigned log has a watermark, also before it is open.
-    fn are_logs_whole(&self, directory: &ReplicaDirectory) -> bool {
-        let Registry { replicas, watermarks, .. } = &*self.replicas.lock();
-        let is_whole = |id| replicas.get(&id).is_some_and(|it| it.sizes.is_whole.load(Relaxed));
-        watermarks[&directory.id()].partitions().into_iter().all(is_whole)
-            && self.found_in(directory).all(|files| files.existing.is_empty())
+    fn delete_kept_journals(&mut self, directory: &ReplicaDirectory) -> io::Result<()> {
+        let Some(files) = self.found.get_mut(&(directory.id(), NO_PARTITION)) else {
+            return Ok(());
+        };
+
+        // Each assigned log has a watermark, also before it is open.
+        let registry = self.replicas.lock();
+        let logs = registry.watermarks[&directory.id()].partitions().into_iter();
+        let proof = Proof::whole(logs.map(|id| Some(&*registry.replicas.get(&id)?.sizes)));
+        drop(registry);
+        proof.map_or(Ok(()), |proof| files.delete_strays(".cut.stray", proof))
     }
 
     /// Lets the replicas delete their kept files, where enough other copies are in sync.
@@ -375,7 +382,7 @@ impl ReplicaStorage for StoreStorage {
         let proof = Proof::unassigned(reason);
         files.remove_all(proof)?;
         if let Some(proof) = proof.filter(|_| reason == RemovalReason::Deleted) {
-            files.delete_strays(proof)?;
+            files.delete_strays(".stray", proof)?;
         }
         self.put_files(directory, files);
 
@@ -419,6 +426,7 @@ impl ReplicaStorage for StoreStorage {
         let replica_bytes = replicas.iter().map(bytes).collect();
         drop(registry);
 
+        self.delete_kept_journals(directory)?;
         let mut space = self.vfs.space_within(directory.path(), None)?;
         if let Some(capacity) = self.capacity {
             let mut share = DiskSpace::of_share(capacity, self.used_bytes(directory)?);
@@ -442,7 +450,6 @@ impl ReplicaStorage for StoreStorage {
                 .iter_mut()
                 .for_each(|it| it.available_bytes = it.available_bytes.saturating_sub(bytes));
             journal.on_measured(space);
-            journal.delete_kept(|| self.are_logs_whole(directory))?;
         }
         if space.is_some_and(|space| space.available_bytes < space.total_bytes / RESERVE_DIVISOR) {
             self.free_room(directory);

@@ -107,13 +107,15 @@ impl LogFile {
     }
 }
 
-/// The partition of a quarantined file. A journal and the watermarks count for the zero topic,
-/// which nothing deletes.
+/// The quarantined journals and watermarks count for this partition, whose topic nothing deletes.
+pub(crate) const NO_PARTITION: PartitionId = PartitionId { topic: TopicId(Uuid::ZERO), index: 0 };
+
+/// The partition of a quarantined file.
 pub(crate) fn parse_stray(name: &str) -> Option<PartitionId> {
     let (original, number) = name.strip_suffix(".stray")?.rsplit_once('.')?;
-    number.parse::<u64>().ok()?;
     let of_log = LogFile::parse(original).map(|(partition, _)| partition);
-    of_log.or(is_log_file(original).then(|| PartitionId::new(TopicId(Uuid::ZERO), 0)))
+    let partition = of_log.or(is_log_file(original).then_some(NO_PARTITION));
+    partition.filter(|_| number == "cut" || number.parse::<u64>().is_ok())
 }
 
 /// Whether a store writes files with this name.

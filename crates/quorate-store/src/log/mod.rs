@@ -46,7 +46,7 @@ use quorate_types::{LeaderEpoch, Offset};
 pub(crate) use self::checkpoint::{Checkpoint, CheckpointFile, CheckpointFiles, Draft};
 use self::checkpoint_slot::CheckpointSlot;
 pub use self::files::is_log_file;
-pub(crate) use self::files::{LogFile, LogFiles, parse_stray};
+pub(crate) use self::files::{LogFile, LogFiles, NO_PARTITION, parse_stray};
 use self::holes::Holes;
 pub(crate) use self::journal::{Appended, Journal, JournalFile, parse_journal_name};
 pub(crate) use self::mending::Supply;

@@ -11,10 +11,11 @@
 //! | this node has never synced them | | [`NEVER_SYNCED`](Proof::NEVER_SYNCED) |
 //! | they lie above the watermark, and the leader lacks them | the replica has been intact since it was last in sync | [`uncommitted`](Proof::uncommitted) |
 //! | they were cut, and the log has synced them again, a week has passed, or their room is needed | the ISR has its minimum for the latter | [`needless`](Proof::needless) |
+//! | they are in a bad page of a journal, and all logs are in sync without a loss | | [`whole`](Proof::whole) |
 //! | a copy is kept, or the disk has no room for one | the log must be cut to go on | [`keep_bytes`](LogFiles::keep_bytes) |
 //!
 //! A failed write or sync takes back only its own bytes, and the [journal](super::journal) deletes
-//! a file only after the segments have its bytes, or the logs are whole without them.
+//! a file only after the segments have its bytes.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -28,7 +29,7 @@ use quorate_storage::vfs::OpenMode;
 use quorate_types::{ErrorCode, MonoTime, Offset};
 
 use super::scan::Scan;
-use super::{LogFile, LogFiles, SegmentLog};
+use super::{LogFile, LogFiles, LogSizes, SegmentLog};
 use crate::epochs::Epochs;
 use crate::io_errors::{Refusal, catch_damage, classify, is_damage, lacks_room};
 use crate::unreadable::{MAX_BYTES, Readable, quarantine, read_readable};
@@ -85,6 +86,12 @@ impl Proof {
                 log.sizes.must_free_room.load(Ordering::Relaxed).then_some(Proof("it takes room"))
             }
         }
+    }
+
+    /// For the bad pages of a journal. Takes each log of its directory, or `None` unless it is open.
+    pub(crate) fn whole<'a>(mut logs: impl Iterator<Item = Option<&'a LogSizes>>) -> Option<Proof> {
+        let are_whole = logs.all(|log| log.is_some_and(|log| log.is_whole.load(Ordering::Relaxed)));
+        are_whole.then_some(Proof("the logs are whole without it"))
     }
 
     /// For the segments up to `last` that a crash has left outside the range, without their proof.
@@ -231,18 +238,17 @@ impl LogFiles {
         self.kept().into_iter().try_for_each(|file| self.delete(file, proof))
     }
 
-    /// Durably deletes the quarantined files.
-    pub(crate) fn delete_strays(&mut self, _: Proof) -> io::Result<()> {
-        if self.strays.is_empty() {
-            return Ok(());
-        }
-        for path in self.strays.iter().map(|name| self.directory.join(name)) {
+    /// Durably deletes the quarantined files whose names end with `suffix`.
+    pub(crate) fn delete_strays(&mut self, suffix: &str, _: Proof) -> io::Result<()> {
+        let count = self.strays.len();
+        for name in self.strays.clone().into_iter().filter(|name| name.ends_with(suffix)) {
+            let path = self.directory.join(&name);
             if self.vfs.exists(&path) {
                 self.vfs.remove(&path).map_err(|error| classify(&path, error))?;
             }
+            self.strays.remove(&name);
         }
-        self.strays.clear();
-        self.sync_directory()
+        if self.strays.len() < count { self.sync_directory() } else { Ok(()) }
     }
 
     /// Durably deletes or quarantines all files. The range goes after the segments, so what a crash

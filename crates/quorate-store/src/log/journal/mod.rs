@@ -24,7 +24,7 @@ mod pages;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -42,7 +42,6 @@ use crate::unreadable::{quarantine, read_readable};
 use crate::watermarks::Watermarks;
 
 const PREFIX: &str = "journal-";
-const KEPT_SUFFIX: &str = ".cut.stray";
 
 /// Rule 5. One file is being filled, one is being flushed, and a third one may hang.
 const MAX_FILES: usize = 3;
@@ -78,8 +77,6 @@ pub(crate) struct Journal {
 #[derive(Debug)]
 struct State {
     files: BTreeMap<u64, Arc<JournalFile>>,
-    /// The replayed files that have bad pages.
-    kept: Vec<PathBuf>,
     next_number: u64,
     is_closed: bool,
 }
@@ -124,8 +121,7 @@ impl Journal {
         // The generation is higher at each start, so no stale block of a deleted file has valid
         // checksums.
         let next_number = watermarks.generation() << 24;
-        let state =
-            State { files: BTreeMap::new(), kept: Vec::new(), next_number, is_closed: false };
+        let state = State { files: BTreeMap::new(), next_number, is_closed: false };
         let (directory, limit) = (watermarks.directory.clone(), AtomicU64::new(0));
         let journal = Journal { vfs, directory, min_syncs, limit, state: state.into() };
         journal.replay(watermarks)?;
@@ -147,9 +143,6 @@ impl Journal {
     /// One file after the other, so that each frees the room for the next one's bytes.
     fn replay(&self, watermarks: &Watermarks) -> io::Result<()> {
         let names = self.vfs.list(self.directory.path())?;
-        let kept =
-            names.iter().filter(|it| it.name.starts_with(PREFIX) && it.name.ends_with(KEPT_SUFFIX));
-        self.state.lock().kept.extend(kept.map(|it| self.directory.path().join(&it.name)));
         let numbers =
             BTreeSet::from_iter(names.iter().filter_map(|it| parse_journal_name(&it.name)));
         if numbers.is_empty() {
@@ -188,7 +181,7 @@ impl Journal {
             match file.has_lost_blocks {
                 true => self.quarantine(number, "has unreadable blocks")?,
                 false if has_bad_pages => self.keep(number)?,
-                false => self.delete(&self.path(number))?,
+                false => self.delete(number)?,
             }
         }
         Ok(())
@@ -200,20 +193,10 @@ impl Journal {
     }
 
     fn keep(&self, number: u64) -> io::Result<()> {
-        let (path, kept) = (self.path(number), self.path(number).with_extension(&KEPT_SUFFIX[1..]));
-        self.vfs.rename(&path, &kept).map_err(|error| classify(&path, error))?;
-        self.state.lock().kept.push(kept);
+        let path = self.path(number);
+        let renamed = self.vfs.rename(&path, &path.with_extension("cut.stray"));
+        renamed.map_err(|error| classify(&path, error))?;
         sync_directory(&*self.vfs, self.directory.path())
-    }
-
-    /// Rule 4. `are_logs_whole` is called only if there are kept files.
-    pub(crate) fn delete_kept(&self, are_logs_whole: impl FnOnce() -> bool) -> io::Result<()> {
-        let kept = self.state.lock().kept.clone();
-        if !kept.is_empty() && are_logs_whole() {
-            kept.iter().try_for_each(|path| self.delete(path))?;
-            self.state.lock().kept.clear();
-        }
-        Ok(())
     }
 
     /// The bytes that a file has for each segment, and whether it has bad pages.
@@ -237,9 +220,10 @@ impl Journal {
         (segments, !bad_pages.is_empty())
     }
 
-    fn delete(&self, path: &Path) -> io::Result<()> {
-        match self.vfs.remove(path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(classify(path, error)),
+    fn delete(&self, number: u64) -> io::Result<()> {
+        let path = self.path(number);
+        match self.vfs.remove(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(classify(&path, error)),
             _ => sync_directory(&*self.vfs, self.directory.path()),
         }
     }
@@ -418,7 +402,7 @@ impl Journal {
         // The file stays known until its deletion is durable, so a cancellation cannot miss it.
         let mut writer = file.writer.lock();
         if !writer.is_closed {
-            self.delete(&file.path)?;
+            self.delete(file.number)?;
             (writer.is_closed, writer.file) = (true, None);
             self.state.lock().files.remove(&file.number);
         }
@@ -430,6 +414,7 @@ impl Journal {
         self.state.lock().is_closed = true;
         for file in self.files() {
             file.writer.lock().is_sealed = true;
+            file.contents.lock().is_full = true;
             for partition in file.partitions() {
                 self.flush(&file, partition)?;
             }
