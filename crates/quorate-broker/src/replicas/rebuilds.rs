@@ -1,5 +1,5 @@
-//! Decides when a failed replica of a store is opened again, as after a crash but without a restart.
-//! The replica then mends its log, and copies what it lacks.
+//! Decides when a failed replica of a store is opened again, as after a crash but without a
+//! restart. The replica then mends its log, and copies what it lacks.
 //!
 //! 1. The broker reports the replica as `LOST`, which removes it from the ISR.
 //! 2. Nothing more happens until another replica leads. The damaged log may be the best copy.

@@ -74,10 +74,10 @@
 //! With [states](crate::RunOptions::has_states), the replicas also write and copy checkpoints, and
 //! their states fail or are slow. Each reply and each read must then equal a replay of the log.
 //!
-//! A run with the default settings ends with an outage in which bits flip, bytes or all disks become
-//! unreadable, files are cut or deleted, disks are restored, or a machine stays dead. No write may
-//! be lost, no election may raise an alarm, and the partitions must return without an operator.
-//! They must also become whole, unless the same entry is damaged everywhere.
+//! A run with the default settings ends with an outage in which bits flip, bytes or all disks
+//! become unreadable, files are cut or deleted, disks are restored, or a machine stays dead. No
+//! write may be lost, no election may raise an alarm, and the partitions must return without an
+//! operator. They must also become whole, unless the same entry is damaged everywhere.
 //!
 //! Then one node's disk becomes slow or hangs, its links fail in one direction, or its clock jumps.
 //! Each partition must serve writes and `Latest` reads again within 2 s, or within 45 s if the sick

@@ -37,8 +37,8 @@ impl SegmentLog {
         self.files.keep_bytes(scan.number, scan.bytes)
     }
 
-    /// Returns whether the partition has kept or quarantined files here, or a loss. Their age begins
-    /// with the first time that is known after the last of them.
+    /// Returns whether the partition has kept or quarantined files here, or a loss. Their age
+    /// begins with the first time that is known after the last of them.
     pub(crate) fn update_age_of_kept_files(&mut self, now: Option<WallTime>) -> bool {
         if std::mem::take(&mut self.files.has_new_stray) {
             self.note_kept_files(self.watermark.get().kept_until);

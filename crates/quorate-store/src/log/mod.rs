@@ -304,7 +304,7 @@ impl SegmentLog {
         }
         self.sync()?;
         let seed = self.files.checksum_seed(self.segments.tail.number + 1);
-        let summary = self.segments.tail.next_header().encode(&self.history(), seed);
+        let summary = self.segments.tail.next_header().encode(self.history(), seed);
         let _ = self.files.create(LogFile::Summary, &summary);
         Ok(())
     }

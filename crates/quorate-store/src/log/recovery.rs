@@ -204,7 +204,8 @@ impl SegmentLog {
         self.measure_other_files()
     }
 
-    /// A crash has interrupted a trim or a new segment, but perhaps also a cut that keeps its bytes.
+    /// A crash has interrupted a trim or a new segment, but perhaps also a cut that keeps its
+    /// bytes.
     fn remove_left_over_segments(&mut self) -> io::Result<()> {
         for run in self.excluded_segments().chunk_by(|number, next| number + 1 == *next) {
             let proof = Proof::left_over(self, run[run.len() - 1])?;

@@ -88,7 +88,8 @@ impl Proof {
         }
     }
 
-    /// For the bad pages of a journal. Takes each log of its directory, or `None` unless it is open.
+    /// For the bad pages of a journal. Takes each log of its directory, or `None` unless it is
+    /// open.
     pub(crate) fn whole<'a>(mut logs: impl Iterator<Item = Option<&'a LogSizes>>) -> Option<Proof> {
         let are_whole = logs.all(|log| log.is_some_and(|log| log.is_whole.load(Ordering::Relaxed)));
         are_whole.then_some(Proof("the logs are whole without it"))

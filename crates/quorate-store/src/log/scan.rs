@@ -112,7 +112,8 @@ impl Scan {
         (bytes, header_bytes)
     }
 
-    /// The next segment and its bytes. It has this history, and the entries that `next_entry` yields.
+    /// The next segment and its bytes. It has this history, and the entries that `next_entry`
+    /// yields.
     pub(super) fn encode_next(
         &self,
         files: &LogFiles,

@@ -110,7 +110,7 @@ impl SegmentLog {
         ranges.take_while(move |range| !range.is_empty() && range.end <= limit).map(|range| {
             let time_in = |history: &LogHistory| history.writers.latest_time_from(range.start);
             if range.end == self.end() {
-                return Ok((range.end, time_in(&self.history())));
+                return Ok((range.end, time_in(self.history())));
             }
 
             let next = self.segments.containing(range.end);

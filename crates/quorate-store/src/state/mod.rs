@@ -8,9 +8,9 @@
 //!    state is dropped with its unfinished checkpoint.
 //! 2. **A reply or a read waits until the state has reached the request's position,** and that
 //!    position must still be in the log.
-//! 3. **No trim passes the checkpoint,** or relies on one that this process has not read. A follower
-//!    skips to its leader's start only after it has [copied](transfer) the leader's checkpoint, and
-//!    then fetches all entries that the leader keeps.
+//! 3. **No trim passes the checkpoint,** or relies on one that this process has not read. A
+//!    follower skips to its leader's start only after it has [copied](transfer) the leader's
+//!    checkpoint, and then fetches all entries that the leader keeps.
 //! 4. **An incomplete follower stays out of the ISR.** A follower whose state [lags](lag) joins
 //!    only if the leader needs it, or a rolling restart would elect leaders that must first
 //!    restore.

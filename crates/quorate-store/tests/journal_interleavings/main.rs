@@ -6,25 +6,25 @@
 
 extern crate self as parking_lot;
 
-#[path = "../src/codec.rs"]
+#[path = "../../src/codec.rs"]
 mod codec;
-#[path = "../src/epochs.rs"]
+#[path = "../../src/epochs.rs"]
 mod epochs;
-#[path = "../src/history.rs"]
+#[path = "../../src/history.rs"]
 mod history;
-#[path = "../src/io_errors.rs"]
+#[path = "../../src/io_errors.rs"]
 mod io_errors;
-#[path = "../src/log/mod.rs"]
+#[path = "../../src/log/mod.rs"]
 mod log;
-#[path = "../src/requests.rs"]
+#[path = "../../src/requests.rs"]
 mod requests;
-#[path = "../src/unreadable.rs"]
+#[path = "../../src/unreadable.rs"]
 mod unreadable;
-#[path = "../src/user_state.rs"]
+#[path = "../../src/user_state.rs"]
 mod user_state;
-#[path = "../src/watermarks/mod.rs"]
+#[path = "../../src/watermarks/mod.rs"]
 mod watermarks;
-#[path = "../src/writers.rs"]
+#[path = "../../src/writers.rs"]
 mod writers;
 
 use std::collections::BTreeSet;
