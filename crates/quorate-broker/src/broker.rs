@@ -10,6 +10,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use quorate_metadata::__private::quorate_version;
+use quorate_metadata::__private::store_nodes::{self, LOGS_FEATURE, STATES_FEATURE};
 use quorate_metadata::__private::watermarks;
 use quorate_metadata::{
     BrokerRegistration, Delta, Features, ImageSection, MetadataImage, MetadataPublisher,
@@ -159,6 +160,8 @@ impl Broker {
     ) -> Broker {
         lifecycle.directories = storage.directories.iter().map(|(id, _)| *id).collect();
         if storage.hosts_store {
+            let kind = if storage.has_states { STATES_FEATURE } else { LOGS_FEATURE };
+            lifecycle.features.insert(kind.to_owned(), store_nodes::LEVELS);
             lifecycle.features.insert(watermarks::FEATURE.to_owned(), watermarks::LEVELS);
             lifecycle.features.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
         }

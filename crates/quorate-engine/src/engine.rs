@@ -642,6 +642,7 @@ impl<C: CommandHandler> Engine<C> {
             rng: &mut self.rng,
             leader,
             stable_state: self.committed.stable_state().0,
+            stable_end: self.committed.stable_state().1,
             queue: &mut self.queue,
             pending_responses: &mut self.pending_responses,
             outputs: &mut self.outputs,

@@ -59,6 +59,7 @@ pub(crate) struct ProposalContext<'a, C: CommandHandler> {
     pub state: &'a mut AppliedState<C>,
     /// The stable state, while steps of a long command are uncommitted.
     pub stable_state_behind_steps: Option<&'a C::State>,
+    pub stable_end: Offset,
     pub soft: &'a mut C::SoftState,
     pub rng: &'a mut Rng,
     pub log: &'a dyn Log<C::Record>,
@@ -344,6 +345,12 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
     /// The offset that the next pushed record will have.
     pub fn next_offset(&self) -> Offset {
         self.base + self.result.records.len() as i64
+    }
+
+    /// The end of the committed records, apart from those of an open transaction. A response that
+    /// waits for later records has not been sent yet.
+    pub fn stable_end(&self) -> Offset {
+        self.context.stable_end
     }
 
     /// The records pushed so far.

@@ -47,6 +47,7 @@ pub(crate) struct RoundContext<'a, C: CommandHandler> {
     pub rng: &'a mut Rng,
     pub leader: &'a mut LeaderState<C>,
     pub stable_state: &'a C::State,
+    pub stable_end: Offset,
     pub queue: &'a mut CommandQueue<C::Command>,
     pub pending_responses: &'a mut PendingResponses<C::Response>,
     pub outputs: &'a mut VecDeque<EngineOutput<C::Response, C::Error, C::Task>>,
@@ -403,6 +404,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         let context = ProposalContext {
             state: &mut self.leader.speculative,
             stable_state_behind_steps: has_uncommitted_steps.then_some(self.stable_state),
+            stable_end: self.stable_end,
             soft: &mut self.leader.soft,
             rng: self.rng,
             log: self.log,

@@ -94,6 +94,7 @@ mod recovery;
 mod safe_defaults;
 pub mod shards;
 mod snapshot;
+mod store_nodes;
 mod store_settings;
 #[cfg(feature = "serde")]
 mod string_keys;
@@ -154,6 +155,11 @@ pub mod __private {
     };
     pub use crate::snapshot::excerpt::excerpt;
     pub use crate::topics::partition_selection::{SelectionChunk, SelectionPosition, select_chunk};
+
+    /// The nodes of a store.
+    pub mod store_nodes {
+        pub use crate::store_nodes::*;
+    }
 
     /// The settings that a store obeys.
     pub mod store_settings {

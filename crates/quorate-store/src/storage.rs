@@ -78,8 +78,8 @@ impl StoreStorage {
     }
 
     /// Tells a broker that its storage is a store's.
-    pub fn configure(config: &mut ReplicaStorageConfig) {
-        host_store(config);
+    pub fn configure(config: &mut ReplicaStorageConfig, has_states: bool) {
+        host_store(config, has_states);
     }
 
     /// The open replicas.

@@ -26,6 +26,7 @@ pub struct ReplicaStorageConfig {
     /// Whether the storage is that of `quorate::store`. The broker then reopens failed replicas,
     /// and only a topic can lower the minimum ISR to 1.
     pub(crate) hosts_store: bool,
+    pub(crate) has_states: bool,
 }
 
 impl ReplicaStorageConfig {
@@ -38,6 +39,7 @@ impl ReplicaStorageConfig {
             min_insync_replicas: 1,
             inter_broker_listener: None,
             hosts_store: false,
+            has_states: false,
         }
     }
 

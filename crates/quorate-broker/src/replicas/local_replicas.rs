@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::task::Waker;
 use std::time::Duration;
 
+use quorate_metadata::__private::store_nodes::HEARTBEAT_INTERVAL;
 use quorate_metadata::__private::store_settings::is_trimming_paused;
 use quorate_metadata::{Delta, PartitionId};
 use quorate_protocol::extensions::{ClockError, Extension, StoreReport};
@@ -117,6 +118,8 @@ pub struct LocalReplicas {
     applied_end: Offset,
     next_lag_check: Option<MonoTime>,
     isr_shrinks: IsrShrinkLog,
+    /// When a store's node sends its next heartbeat at the latest.
+    next_heartbeat: Option<MonoTime>,
     store_monitor: StoreMonitor,
     store_clock: AgreedClock,
     trim_lease: TrimLease,
@@ -142,6 +145,7 @@ impl LocalReplicas {
             applied_end: Offset::ZERO,
             next_lag_check: None,
             isr_shrinks: IsrShrinkLog::default(),
+            next_heartbeat: None,
             store_monitor: StoreMonitor::default(),
             store_clock: AgreedClock::default(),
             trim_lease: TrimLease::default(),
@@ -202,6 +206,7 @@ impl LocalReplicas {
     ) {
         // A directory that is still to be recovered must not see the generation of another one.
         if self.table.metadata().config.hosts_store && self.phase == Phase::Running {
+            self.next_heartbeat = Some(now + HEARTBEAT_INTERVAL);
             let mut report = store_report(self.directories());
             report.clock_ms = self.store_clock.report(now, id).unwrap_or(0);
             self.trim_lease.on_heartbeat(now, id);
@@ -331,7 +336,8 @@ impl LocalReplicas {
 
         self.handle_notifications(now);
         self.store_monitor.tick(now, &self.table, &self.disks.hang_detector);
-        if self.store_monitor.take_news() {
+        if self.next_heartbeat.is_some_and(|at| at <= now) || self.store_monitor.take_news() {
+            self.next_heartbeat = Some(now + HEARTBEAT_INTERVAL);
             self.table.outputs.push_back(ReplicasOutput::HeartbeatNeeded);
         }
     }
@@ -384,7 +390,7 @@ impl LocalReplicas {
             return Some(MonoTime::ZERO);
         }
         let of_disks = self.disks.reporter.deadline().filter(|_| self.phase == Phase::Running);
-        self.next_lag_check.into_iter().chain(of_disks).min()
+        self.next_lag_check.into_iter().chain(self.next_heartbeat).chain(of_disks).min()
     }
 
     pub(crate) fn poll(&mut self) -> Option<ReplicasOutput> {
@@ -509,7 +515,7 @@ impl LocalReplicas {
     /// Ends all leaderships and closes the storage.
     pub(crate) fn close(&mut self) {
         self.table.close();
-        self.next_lag_check = None;
+        (self.next_lag_check, self.next_heartbeat) = (None, None);
 
         // A storage that was never asked to recover has nothing to close.
         self.phase = match (self.phase, &self.running_job) {

@@ -112,8 +112,8 @@ impl<L: ReplicaLog> ReplicaAccess<L> for PartitionReplica<L> {
 }
 
 /// Tells a broker that its storage is a store's.
-pub fn host_store(config: &mut ReplicaStorageConfig) {
-    config.hosts_store = true;
+pub fn host_store(config: &mut ReplicaStorageConfig, has_states: bool) {
+    (config.hosts_store, config.has_states) = (true, has_states);
 }
 
 /// Whether the broker expects a description of the log from this call of `assign`.

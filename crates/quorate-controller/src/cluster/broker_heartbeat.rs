@@ -137,6 +137,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             None => {
                 let applied = Offset::from_wire(request.current_metadata_offset);
                 proposal.managers_mut().sessions.record_heartbeat(id, epoch, received_at, applied);
+                proposal.managers_mut().sessions.hold_response(id, Offset(i64::MAX));
                 proposal.managers_mut().assignment_senders.on_heartbeat(request);
                 handle_disk_report(proposal, request, received_at)?;
                 handle_store_report(proposal, request, received_at, was_fenced)?;
@@ -159,6 +160,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         if !is_outdated {
             update_cordoned_directories(proposal, request)?;
             self.replication.hand_over_leaders_without_space(proposal, id)?;
+            let end = proposal.next_offset();
+            proposal.managers_mut().sessions.hold_response(id, end);
         }
 
         if next_state == BrokerControlState::Unfenced && !was_fenced {

@@ -62,7 +62,13 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         proposal.allow_split();
         let now = proposal.now();
 
-        proposal.managers_mut().sessions.extend_sessions_after_stall(now);
+        let (image, committed) = (proposal.image().clone(), proposal.stable_end());
+        let sessions = &mut proposal.managers_mut().sessions;
+        sessions.extend_sessions_after_stall(now);
+        sessions.find_silent_stores(&image, committed, now);
+
+        // The records below change the image in place only while nothing else refers to it.
+        drop(image);
         let mut expired: Vec<_> = proposal.managers().sessions.expired_brokers(now).collect();
         expired.retain(|(id, epoch)| check_broker_epoch(proposal.image(), *id, *epoch).is_ok());
 

@@ -35,6 +35,10 @@
 //!   and would unfence a dead broker.
 //! - **After a crash the session lasts until the next heartbeat is overdue.** If the evidence was
 //!   wrong, a second process with the same id could otherwise replace a live broker.
+//! - **A node of a store is fenced after a short silence, if most of its peers are on time.** Its
+//!   peers are the nodes with which it shares a partition. The time in which its last heartbeat has
+//!   waited for a commit does not count, or slow controllers would fence all nodes. A store has no
+//!   lease, so an early fencing is safe. The node's session goes on.
 //!
 //! ```
 //! use std::time::Duration;

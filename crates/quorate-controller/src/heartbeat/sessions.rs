@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use quorate_metadata::__private::store_nodes::{HEARTBEAT_INTERVAL, kind_of, peers_of};
 use quorate_metadata::{BrokerRegistration, MetadataImage};
 use quorate_protocol::messages::BrokerHeartbeatRequest;
 use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
@@ -14,6 +15,12 @@ use super::broker_control_state::{
 };
 use super::log_progress::LogProgress;
 
+/// How often the silence of a store's nodes is checked.
+const STORE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A store's node is on time while its last heartbeat is no older than this.
+pub(super) const MAX_STORE_HEARTBEAT_AGE: Duration = HEARTBEAT_INTERVAL.saturating_mul(2);
+
 /// The timing of brokers' sessions. The default is Kafka's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -22,21 +29,23 @@ pub struct BrokerSessionConfig {
     pub timeout: Duration,
     /// `broker.heartbeat.interval.ms`: the time between two heartbeats of a broker.
     pub heartbeat_interval: Duration,
+    /// `quorate.store.silence.timeout.ms`: the silence after which a node of `quorate::store` is
+    /// fenced while most of its peers are on time. The default is 2 s, and at least 1 s counts.
+    /// With `None`, only the end of the session fences a silent node.
+    pub store_silence_timeout: Option<Duration>,
 }
 
 impl Default for BrokerSessionConfig {
     fn default() -> BrokerSessionConfig {
-        BrokerSessionConfig {
-            timeout: Duration::from_secs(9),
-            heartbeat_interval: Duration::from_secs(2),
-        }
+        BrokerSessionConfig::new(Duration::from_secs(9), Duration::from_secs(2))
     }
 }
 
 impl BrokerSessionConfig {
     /// Sessions that last for `timeout`, of brokers that send heartbeats at this interval.
     pub const fn new(timeout: Duration, heartbeat_interval: Duration) -> BrokerSessionConfig {
-        BrokerSessionConfig { timeout, heartbeat_interval }
+        let store_silence_timeout = Some(Duration::from_secs(2));
+        BrokerSessionConfig { timeout, heartbeat_interval, store_silence_timeout }
     }
 
     /// The longest time between two checks for expired sessions.
@@ -53,17 +62,21 @@ pub enum FenceReason {
     Requested,
     /// No heartbeat has arrived within the session timeout.
     SessionExpired,
+    /// A node of a store has been [silent](BrokerSessionConfig::store_silence_timeout), and its
+    /// peers have not.
+    Silent,
     /// There was [evidence](BrokerHeartbeatManager::on_broker_crashed) that the broker's process is
     /// gone.
     Crashed,
 }
 
 impl FenceReason {
-    /// The reason's name in structured logs: `requested`, `session_expired` or `crashed`.
+    /// The reason's name in structured logs: `requested`, `session_expired`, `silent` or `crashed`.
     pub fn name(self) -> &'static str {
         match self {
             FenceReason::Requested => "requested",
             FenceReason::SessionExpired => "session_expired",
+            FenceReason::Silent => "silent",
             FenceReason::Crashed => "crashed",
         }
     }
@@ -74,6 +87,7 @@ impl fmt::Display for FenceReason {
         f.write_str(match self {
             FenceReason::Requested => "it has requested that",
             FenceReason::SessionExpired => "its session has expired",
+            FenceReason::Silent => "it is silent, while its peers are on time",
             FenceReason::Crashed => "its process is gone",
         })
     }
@@ -103,6 +117,12 @@ pub struct BrokerHeartbeatState {
     is_disconnected: bool,
     /// Set from the evidence of a crash until the next heartbeat.
     crash: Option<Crash>,
+    /// The response to the last heartbeat waits for the records before this offset.
+    response_end: Offset,
+    /// The silence of a store's node counts from this time, or from a later heartbeat.
+    silent_since: MonoTime,
+    /// Set from the short timeout of a store's node until its fencing or its next heartbeat.
+    is_silent: bool,
 }
 
 /// The evidence that a broker's process is gone.
@@ -142,6 +162,9 @@ impl BrokerHeartbeatState {
             recent_silence: Duration::ZERO,
             is_disconnected: false,
             crash: None,
+            response_end: Offset::ZERO,
+            silent_since: MonoTime::ZERO,
+            is_silent: false,
         }
     }
 }
@@ -152,6 +175,8 @@ pub struct BrokerHeartbeatManager {
     config: BrokerSessionConfig,
     /// The time of the last check for expired sessions.
     last_expiry_check: MonoTime,
+    /// When the silence of a store's nodes is to be checked again, if there are any.
+    next_store_check: Option<MonoTime>,
     brokers: BTreeMap<NodeId, BrokerHeartbeatState>,
     /// Whether a record since the last renewal may have revoked something from any worker.
     has_general_revocation: bool,
@@ -179,6 +204,7 @@ impl BrokerHeartbeatManager {
             has_general_revocation: false,
             config,
             last_expiry_check: now,
+            next_store_check: None,
             brokers,
         }
     }
@@ -220,6 +246,57 @@ impl BrokerHeartbeatManager {
         state.applied_offset = applied;
         state.is_disconnected = false;
         state.crash = None;
+        state.is_silent = false;
+    }
+
+    /// Records that the response to a heartbeat waits for the records before `end`.
+    pub(crate) fn hold_response(&mut self, id: NodeId, end: Offset) {
+        if let Some(state) = self.brokers.get_mut(&id) {
+            state.response_end = end;
+        }
+    }
+
+    /// Applies the short timeout of a store's nodes. The records before `committed` are committed.
+    pub(crate) fn find_silent_stores(
+        &mut self,
+        image: &MetadataImage,
+        committed: Offset,
+        now: MonoTime,
+    ) {
+        let Some(timeout) = self.config.store_silence_timeout else {
+            return;
+        };
+
+        // After a stall of this controller, heartbeats may still wait in its sockets.
+        let due = self.next_store_check.take();
+        let has_stalled = due.is_some_and(|due| now.since(due) > STORE_CHECK_INTERVAL);
+
+        for node in image.data_brokers().filter(|it| !it.fenced && kind_of(it).is_some()) {
+            let is_on_time = |peer: &&&BrokerRegistration| {
+                self.has_heartbeat_after(peer.id, now - MAX_STORE_HEARTBEAT_AGE)
+            };
+            let Some(mut state) = self.brokers.get(&node.id).copied() else {
+                continue;
+            };
+
+            // A node sends no heartbeat while it waits for a response.
+            if has_stalled || committed < state.response_end {
+                state.silent_since = now;
+            }
+            let since = state.silent_since.max(state.last_heartbeat.unwrap_or(now));
+            let end = since + timeout.max(MAX_STORE_HEARTBEAT_AGE);
+
+            // If many nodes are silent, the cause is probably near this controller.
+            let mut next = now + STORE_CHECK_INTERVAL;
+            if now < end {
+                next = next.min(end);
+            } else {
+                let peers = peers_of(image, node.id);
+                state.is_silent |= peers.iter().filter(is_on_time).count() * 2 > peers.len();
+            }
+            self.brokers.insert(node.id, state);
+            self.next_store_check = Some(self.next_store_check.map_or(next, |at| at.min(next)));
+        }
     }
 
     /// Records that the broker has closed its connections, and so may have crashed. A disconnected
@@ -362,10 +439,12 @@ impl BrokerHeartbeatManager {
         let is_alive = state.is_alive(now);
         state.fence_reason = Some(match state.crash {
             Some(_) => FenceReason::Crashed,
+            None if state.is_silent => FenceReason::Silent,
             None if is_alive => FenceReason::Requested,
             None => FenceReason::SessionExpired,
         });
 
+        state.is_silent = false;
         state.controlled_shutdown_offset = None;
         state.last_heartbeat = state.last_heartbeat.filter(|_| is_alive);
         if let Some(crash) = &mut state.crash {
@@ -417,7 +496,8 @@ impl BrokerHeartbeatManager {
         self.last_expiry_check = now;
     }
 
-    /// The brokers to fence, and their epochs: their session has expired, or they have crashed.
+    /// The brokers to fence, and their epochs: their session has expired, they have crashed, or
+    /// they are silent nodes of a store.
     pub fn expired_brokers(
         &self,
         now: MonoTime,
@@ -425,6 +505,7 @@ impl BrokerHeartbeatManager {
         let is_expired = move |state: &BrokerHeartbeatState| {
             state.session_end().is_some_and(|end| now > end)
                 || state.crash.is_some_and(|crash| !crash.is_fenced)
+                || state.is_silent
         };
         self.brokers
             .iter()
@@ -440,7 +521,8 @@ impl BrokerHeartbeatManager {
 
     /// The time until the next check for expired sessions.
     pub(crate) fn next_check_delay(&self, now: MonoTime) -> Duration {
-        let interval = self.config.check_interval();
+        let for_stores = self.next_store_check.map_or(Duration::MAX, |at| at.since(now));
+        let interval = self.config.check_interval().min(for_stores);
         match self.next_session_expiry(now) {
             // A session expires when its timeout is exceeded, not when it is reached.
             Some(left) => interval.min(left + Duration::from_millis(1)),
@@ -512,7 +594,16 @@ impl BrokerHeartbeatManager {
 
 #[cfg(test)]
 mod tests {
+    use quorate_engine::ReplicatedState;
+    use quorate_metadata::__private::store_nodes::{LEVELS, LOGS_FEATURE};
+    use quorate_protocol::records::{
+        Feature, MetadataRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord,
+    };
+    use quorate_types::Rng;
+
     use super::*;
+    use crate::QuorumController;
+    use crate::records::version_0_record;
 
     const BROKER: NodeId = NodeId(1);
 
@@ -577,6 +668,46 @@ mod tests {
         sessions.extend_sessions_after_stall(at_ms(32_000));
         assert_eq!(sessions.expired_brokers(at_ms(34_000)).count(), 0);
         assert_eq!(sessions.expired_brokers(at_ms(34_001)).count(), 1);
+    }
+
+    /// The unfenced nodes 1 to 3 of a store, which share a partition.
+    fn image_of_store() -> MetadataImage {
+        let topic_id = Rng::new(1).uuid();
+        let nodes = (1..=3).map(|broker_id| {
+            MetadataRecord::RegisterBroker(RegisterBrokerRecord {
+                broker_id,
+                broker_epoch: 7,
+                fenced: false,
+                features: vec![Feature::new(LOGS_FEATURE, LEVELS)],
+                ..Default::default()
+            })
+        });
+        let topic = TopicRecord { name: "t".into(), topic_id, ..Default::default() };
+        let (replicas, isr) = (vec![1, 2, 3], vec![1, 2, 3]);
+        let partition = PartitionRecord { topic_id, replicas, isr, ..Default::default() };
+
+        let mut image = MetadataImage::default();
+        for record in nodes.chain([topic.into(), partition.into()]) {
+            QuorumController::apply(&mut image, &version_0_record(record), Offset::ZERO).unwrap();
+        }
+        image
+    }
+
+    #[test]
+    fn the_silence_of_a_store_counts_only_from_the_commit_for_which_its_response_has_waited() {
+        let image = image_of_store();
+        let mut sessions = BrokerHeartbeatManager::from_image(&image, Default::default(), at_ms(0));
+        sessions.hold_response(BROKER, Offset(10));
+
+        let found_at = (0..9000).step_by(250).find(|&ms| {
+            for peer in [2, 3] {
+                sessions.record_heartbeat(NodeId(peer), BrokerEpoch(7), at_ms(ms), None);
+            }
+            let committed = Offset(if ms <= 3000 { 9 } else { 10 });
+            sessions.find_silent_stores(&image, committed, at_ms(ms));
+            sessions.expired_brokers(at_ms(ms)).eq([(BROKER, BrokerEpoch(7))])
+        });
+        assert_eq!(found_at, Some(5000));
     }
 
     #[test]

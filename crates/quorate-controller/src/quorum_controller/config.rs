@@ -71,6 +71,11 @@ pub struct ControllerConfig {
     /// brokers, and fences a broker whose process is gone before its session ends. This needs
     /// sockets, so only the full node does it.
     pub fence_crashed_brokers: bool,
+    /// `quorate.store.fence.crashed.nodes`: the same for the nodes of `quorate::store`, at their
+    /// addresses for peers. The default is `true`.
+    pub fence_crashed_stores: bool,
+    /// See [`BrokerSessionConfig::store_silence_timeout`].
+    pub store_silence_timeout: Option<Duration>,
     /// `metadata.max.idle.interval.ms`: the interval of NoOp records; `None` or zero for never.
     pub max_idle_interval: Option<Duration>,
     /// `leader.imbalance.check.interval.seconds` if `auto.leader.rebalance.enable`, else `None`.
@@ -142,6 +147,8 @@ impl ControllerConfig {
             broker_session_timeout: sessions.timeout,
             broker_heartbeat_interval: sessions.heartbeat_interval,
             fence_crashed_brokers: false,
+            fence_crashed_stores: true,
+            store_silence_timeout: sessions.store_silence_timeout,
             max_idle_interval: Some(Duration::from_millis(500)),
             leader_imbalance_check_interval: Some(Duration::from_secs(300)),
             unclean_election_interval: Duration::from_secs(300),
@@ -230,7 +237,11 @@ impl ControllerConfig {
     }
 
     pub(crate) fn session_config(&self) -> BrokerSessionConfig {
-        BrokerSessionConfig::new(self.broker_session_timeout, self.broker_heartbeat_interval)
+        BrokerSessionConfig {
+            timeout: self.broker_session_timeout,
+            heartbeat_interval: self.broker_heartbeat_interval,
+            store_silence_timeout: self.store_silence_timeout,
+        }
     }
 }
 

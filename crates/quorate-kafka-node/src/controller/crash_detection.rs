@@ -4,7 +4,9 @@ use std::collections::VecDeque;
 
 use quorate_controller::__private::check_node_identity;
 use quorate_controller::{ControllerTask, RequestContext};
-use quorate_metadata::{AclOperation, Delta, MetadataImage};
+use quorate_metadata::__private::store_nodes::kind_of;
+use quorate_metadata::__private::store_settings::PEERS_LABEL;
+use quorate_metadata::{AclOperation, BrokerRegistration, Delta, MetadataImage};
 use quorate_node::events::NodeEvent;
 use quorate_node::io::NodeOutput;
 use quorate_node::quorum::node_of_raft_client;
@@ -29,7 +31,7 @@ impl CrashDetector {
         view: ControllerView<'_>,
         events: &mut EventQueue,
     ) {
-        if !view.config().fence_crashed_brokers || !view.replica.is_active() {
+        if !view.replica.is_active() {
             return;
         }
 
@@ -38,14 +40,23 @@ impl CrashDetector {
         match request {
             Request::BrokerHeartbeat(heartbeat) => {
                 let broker = view.image.broker(NodeId(heartbeat.broker_id));
-                if let Some(broker) =
-                    broker.filter(|broker| broker.epoch.0 == heartbeat.broker_epoch)
-                {
-                    let own_address = view.image.advertised_address(broker.id);
+                let broker = broker.filter(|broker| broker.epoch.0 == heartbeat.broker_epoch);
+                if let Some(broker) = broker.filter(|broker| is_fenced_at_crash(view, broker)) {
+                    // A store's node need not advertise an address for its clients.
+                    let labels = view.image.broker_settings(broker.id).labels;
+                    let for_peers = labels.get(PEERS_LABEL).map(String::as_str);
+                    let own_address = for_peers.or(view.image.advertised_address(broker.id));
                     self.on_heartbeat(now, broker, own_address, conn, &context.host);
                 }
             }
-            Request::Fetch(fetch) if !self.is_watched_connection(conn) => {
+            Request::BrokerRegistration(new) => {
+                let registered = view.image.broker(NodeId(new.broker_id));
+                if let Some(old) = registered.filter(|old| old.incarnation.0 != new.incarnation_id)
+                {
+                    self.on_new_process(now, old.id);
+                }
+            }
+            Request::Fetch(fetch) if self.is_watching() && !self.is_watched_connection(conn) => {
                 // A replica id has been authorized with the request.
                 let is_watched = |id| self.is_watched_broker(id);
                 let worker = || fetching_worker(context, view, events, is_watched);
@@ -128,11 +139,16 @@ impl CrashDetector {
 
             let sessions = view.replica.engine.soft_state().map(|soft| &soft.managers.sessions);
             *reason = sessions.and_then(|sessions| sessions.get(*id)?.fence_reason);
-            if reason.is_none() && !*shutting_down && view.config().fence_crashed_brokers {
+            if reason.is_none() && !*shutting_down && is_fenced_at_crash(view, broker) {
                 self.on_fenced_by_other_controller(now, broker);
             }
         }
     }
+}
+
+fn is_fenced_at_crash(view: ControllerView<'_>, broker: &BrokerRegistration) -> bool {
+    let config = view.config();
+    config.fence_crashed_brokers || (config.fence_crashed_stores && kind_of(broker).is_some())
 }
 
 /// The worker for which a fetch speaks, if `is_wanted` accepts it. A worker names itself only in

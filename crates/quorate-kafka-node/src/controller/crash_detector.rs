@@ -1,5 +1,5 @@
 //! Notices that the process of a broker is gone, long before its session ends
-//! (`quorate.fence.crashed.brokers`).
+//! (`quorate.fence.crashed.brokers` and `quorate.store.fence.crashed.nodes`).
 //!
 //! The operating system closes the sockets of a process that dies. The active controller *watches*
 //! each active broker:
@@ -12,6 +12,8 @@
 //! 4. If all of them refuse, the broker has crashed. Otherwise the probes are repeated a few times,
 //!    because a dying process may close its listeners last. A heartbeat or a fetch ends the
 //!    suspicion.
+//! 5. A suspect has also crashed if another process tries to register with its id. That process
+//!    may have opened the listeners before the first probe.
 //!
 //! # Rules
 //!
@@ -263,6 +265,17 @@ impl CrashDetector {
         self.confirm_listeners(now, id);
     }
 
+    /// The active controller has received a registration of another process with the broker's id.
+    pub(super) fn on_new_process(&mut self, now: MonoTime, id: NodeId) {
+        if self.suspects.contains_key(&id) {
+            self.on_crashed(now, id);
+        }
+    }
+
+    pub(super) fn is_watching(&self) -> bool {
+        !self.brokers.is_empty()
+    }
+
     pub(super) fn is_watched_broker(&self, id: NodeId) -> bool {
         self.brokers.contains_key(&id)
     }
@@ -323,7 +336,7 @@ impl CrashDetector {
             suspect.refusals += 1;
             suspect.next = NextStep::SendProbe(now);
             if suspect.refusals == suspect.listeners.len() {
-                self.on_all_listeners_refused(now, id);
+                self.on_crashed(now, id);
             }
         } else if suspect.retries.failures() < MAX_RETRIES {
             suspect.next = NextStep::SendProbe(now + suspect.retries.next_delay());
@@ -432,8 +445,8 @@ impl CrashDetector {
             let addresses: Vec<String> =
                 watched.unconfirmed.iter().map(Address::to_string).collect();
             self.outputs.push_back(DetectorOutput::Warning(format!(
-                "this controller cannot connect to broker {id} at {}, so a crash of it costs a whole session; allow \
-                 those connections, or turn quorate.fence.crashed.brokers off",
+                "this controller cannot connect to broker {id} at {}, so it cannot see a crash at once; allow \
+                 those connections, or turn quorate.fence.crashed.brokers and quorate.store.fence.crashed.nodes off",
                 addresses.join(", ")
             )));
         }
@@ -447,7 +460,7 @@ impl CrashDetector {
         }
     }
 
-    fn on_all_listeners_refused(&mut self, now: MonoTime, id: NodeId) {
+    fn on_crashed(&mut self, now: MonoTime, id: NodeId) {
         let listener = self.suspects.remove(&id).and_then(|mut suspect| suspect.listeners.pop());
         let Some(epoch) = self.brokers.get(&id).map(|watched| watched.epoch) else {
             return;

@@ -135,6 +135,8 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
             supported_key("broker.session.timeout.ms", "a value below 1 is treated as 1"),
             supported_key("broker.heartbeat.interval.ms", "a value below 1 is treated as 1"),
             supported_key("quorate.fence.crashed.brokers", "quorate only: if true, the active controller [fences a broker as soon as the broker's process is gone](../docs/operations/health.md#crashed-brokers). To detect a crash, the controller connects to the brokers' listeners"),
+            supported_key("quorate.store.fence.crashed.nodes", "quorate only: if true, the active controller [fences a store's node as soon as its process is gone](../docs/replicated-store.md#one-sick-node)"),
+            supported_key("quorate.store.silence.timeout.ms", "quorate only: the silence after which a store's node is fenced while most of its peers are on time; 0 means never, and any other value below 1000 is treated as 1000"),
         ],
     },
     SettingKeySection {

@@ -161,6 +161,10 @@ fn apply_settings_to_spec(spec: &mut ControllerSpec, settings: &Settings) {
     controller.broker_session_timeout = timeout_value(settings, "broker.session.timeout.ms");
     controller.broker_heartbeat_interval = timeout_value(settings, "broker.heartbeat.interval.ms");
     controller.fence_crashed_brokers = settings.boolean_value("quorate.fence.crashed.brokers");
+    controller.fence_crashed_stores = settings.boolean_value("quorate.store.fence.crashed.nodes");
+    controller.store_silence_timeout =
+        Some(settings.duration_value("quorate.store.silence.timeout.ms"))
+            .filter(|timeout| !timeout.is_zero());
     controller.max_idle_interval = Some(settings.duration_value("metadata.max.idle.interval.ms"))
         .filter(|interval| !interval.is_zero());
 

@@ -123,6 +123,8 @@ impl Connections {
                     let _ = self.events.send(Event::FollowerGone(follower, number));
                 });
             }
+            // The active controller probes this port, and closes the connection at once.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
             Err(error) => self.broker.log_connection(format!("refusing {from}: {error}")),
         }
     }

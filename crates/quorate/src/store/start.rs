@@ -177,7 +177,7 @@ pub(super) fn start_boxed(
         storage.states = states;
         let replicas = storage.replicas().clone();
         let authorizer = spec.router.authorizer.clone().unwrap_or_default();
-        spec.hosts_store = true;
+        spec.store_has_states = Some(has_states);
         let spec = spec.with_label(PEERS_LABEL, advertised.to_string()).with_storage(storage);
         let mut broker = spec.start().await?;
 

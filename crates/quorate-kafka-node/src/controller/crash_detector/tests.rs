@@ -102,6 +102,16 @@ fn a_crash_needs_all_connections_closed_and_is_probed_at_the_confirmed_ip_addres
 }
 
 #[test]
+fn a_new_process_shows_a_crash_only_if_the_connections_are_closed() {
+    for closed in [&[HEARTBEATS][..], &[HEARTBEATS, FETCHES]] {
+        let mut watch = Watch::new(&["broker"]);
+        watch.close(closed);
+        watch.detector.on_new_process(watch.now, BROKER);
+        assert_eq!(watch.finds_crash(|_| false), closed.len() == 2);
+    }
+}
+
+#[test]
 fn a_connection_that_the_controller_has_closed_is_no_evidence() {
     for (by_controller, by_peer) in [(HEARTBEATS, FETCHES), (FETCHES, HEARTBEATS)] {
         let mut watch = Watch::new(&["broker"]);

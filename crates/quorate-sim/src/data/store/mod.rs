@@ -82,7 +82,9 @@ fn run_seed(seed: u64, options: RunOptions, disaster: Option<Disaster>) -> RunRe
     let mut simulation =
         new_simulation::<Store>(run, ControllerConfig::default(), None, disaster, true);
     simulation.store_cast = Some(|simulation| simulation);
-    simulation.nodes.cluster.spec.storages.values_mut().for_each(StoreStorage::configure);
+    for config in simulation.nodes.cluster.spec.storages.values_mut() {
+        StoreStorage::configure(config, options.has_states);
+    }
 
     // Each directory reserves room for its own checkpoints, and both lie on one disk here.
     if options.has_states && simulation.has_repair {

@@ -182,7 +182,7 @@ pub struct BrokerSpec {
     pub(super) is_from_addresses: bool,
     pub(crate) is_worker: bool,
     #[cfg(feature = "store")]
-    pub(crate) hosts_store: bool,
+    pub(crate) store_has_states: Option<bool>,
     pub(crate) plugin_settings: PluginSettings,
 }
 
@@ -258,7 +258,7 @@ impl BrokerSpec {
             is_from_addresses: false,
             is_worker: false,
             #[cfg(feature = "store")]
-            hosts_store: false,
+            store_has_states: None,
             plugin_settings: PluginSettings::default(),
         }
     }

@@ -249,8 +249,8 @@ impl BrokerSpec {
         storage_config.min_insync_replicas = min_insync_replicas;
         storage_config.has_offline_directory = !offline.is_empty();
         #[cfg(feature = "store")]
-        if self.hosts_store {
-            quorate_store::StoreStorage::configure(&mut storage_config);
+        if let Some(has_states) = self.store_has_states {
+            quorate_store::StoreStorage::configure(&mut storage_config, has_states);
         }
         let mut rng = os_seeded_rng();
         let now = self.clock.now();
