@@ -5,9 +5,11 @@ use std::ops::RangeInclusive;
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::__private::quorate_version;
+use quorate_metadata::__private::store_nodes::{LOGS_FEATURE, STATES_FEATURE, kind_of};
+use quorate_metadata::__private::store_settings::PEERS_LABEL;
 use quorate_metadata::__private::watermarks;
 use quorate_metadata::balancing::{
-    REGISTERED_LABELS_CONFIG, broker_resource, check_config, check_worker_sizes,
+    REGISTERED_LABELS_CONFIG, broker_resource, check_config, check_worker_sizes, parse_labels,
 };
 use quorate_metadata::shards::WorkerInfo;
 use quorate_metadata::{BrokerRegistration, Features, MetadataImage, MetadataVersion};
@@ -47,6 +49,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     /// 6. The broker's range for each feature includes the finalized level, and there is a range
     ///    for `metadata.version`.
     /// 7. Features without a range are not finalized.
+    /// 8. A new node of a store has states if the other nodes do, unless a label tells it from
+    ///    them.
     ///
     /// A new process starts fenced. Its epoch is the first offset of the batch that registers it.
     /// Before that the previous process leaves the ISRs, which may take several steps. A process
@@ -201,8 +205,50 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
                 ApiError::new(ErrorCode::InvalidRegistration, format!("{key}: {error}"))
             })?;
         }
-        check_supported_features(image, request, kraft_version)
+        check_supported_features(image, request, kraft_version)?;
+        check_store_kind(image, request)
     }
+}
+
+/// A node with states and one without cannot replicate to each other. Only a label can keep them in
+/// separate pools. A node that has run as this kind before is accepted, or it could not restart.
+fn check_store_kind(
+    image: &MetadataImage,
+    request: &BrokerRegistrationRequest,
+) -> Result<(), ApiError> {
+    let id = NodeId(request.broker_id);
+    let mut features = request.features.iter().map(|feature| feature.name.as_str());
+    let Some(kind) = features.find(|name| [LOGS_FEATURE, STATES_FEATURE].contains(name)) else {
+        return Ok(());
+    };
+    let is_other_kind = |node: &&BrokerRegistration| kind_of(node).is_some_and(|it| it != kind);
+    if watermarks::has_watermarks(image, id)
+        && image.broker(id).is_some_and(|it| !is_other_kind(&it))
+    {
+        return Ok(());
+    }
+
+    let is_in_use = |node: &&BrokerRegistration| {
+        !node.fenced || image.topics().broker_counts(node.id).replicas > 0
+    };
+    let others = Vec::from_iter(image.brokers().filter(is_other_kind).filter(is_in_use));
+    let is_separating = |(key, value): (&String, &String)| {
+        let has_label = |id| image.broker_settings(id).labels.get(key) == Some(value);
+        key != PEERS_LABEL && !others.iter().any(|other| has_label(other.id))
+    };
+    let labels = BrokerLabels::find_in(&request.unknown_tags).and_then(|own| own.labels);
+    let labels = labels.and_then(|text| parse_labels(&text).ok()).unwrap_or_default();
+    let Some(other) = others.first().filter(|_| !labels.iter().any(is_separating)) else {
+        return Ok(());
+    };
+
+    let start = if kind == LOGS_FEATURE { "States::start" } else { "Store::start" };
+    let message = format!(
+        "{start} has started broker {}, so the two cannot share a partition; start this node in the \
+         same way, or give it a label of its own and each topic a quorate.placement.pool",
+        other.id
+    );
+    Err(ApiError::new(ErrorCode::InvalidRegistration, message))
 }
 
 /// Whether the earlier process has left watermarks, with which the new one compares its logs.
