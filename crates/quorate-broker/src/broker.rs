@@ -275,6 +275,13 @@ impl Broker {
         self.replicas.set_wall_time(now, wall);
     }
 
+    /// Reports how long the running write of the node's metadata log has taken so far, or zero if
+    /// there is none. Heartbeats go on while that log hangs, so the controller must learn that the
+    /// broker would not take a new role.
+    pub fn set_metadata_delay(&mut self, delay: Duration) {
+        self.replicas.set_metadata_delay(delay);
+    }
+
     /// Publishes an image that contains all records before `end`. Take all outputs with
     /// [`poll`](Broker::poll) afterwards.
     ///

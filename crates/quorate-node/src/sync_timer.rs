@@ -114,6 +114,11 @@ impl SyncTimer {
         self.slow_rounds.iter().copied().min().filter(|_| self.is_disk_slow())
     }
 
+    pub(crate) fn slow_round_age(&self, now: MonoTime) -> Duration {
+        let slow = self.round.filter(Round::is_slow);
+        slow.map_or(Duration::ZERO, |round| now.since(round.started_at))
+    }
+
     pub(crate) fn is_disk_slow(&self) -> bool {
         self.slow_rounds.len() == SLOW_ROUNDS
     }

@@ -45,6 +45,7 @@ pub(crate) enum Job {
     SegmentFlush(SegmentFlush),
     Round(Arc<Mutex<StoreReplica>>, Vec<Input>, Box<Round>),
     Flush(Arc<Watermarks>),
+    Probe(Vec<Arc<Watermarks>>),
     Scrub(ScrubStep),
     State(PartitionId, Work),
 }
@@ -63,6 +64,7 @@ pub(crate) enum JobResult {
     SegmentFlush(SegmentFlush, io::Result<()>),
     Round(Box<Round>),
     Flush(DirectoryId),
+    Probe,
     Scrub(FinishedStep),
     State(PartitionId),
 }
@@ -74,7 +76,7 @@ impl Job {
             Job::Round(_, _, round) => Some(round.partition),
             Job::Scrub(step) => Some(step.position.partition),
             Job::SegmentFlush(flush) => Some(flush.partition),
-            Job::Flush(_) | Job::SharedSync(_) => None,
+            Job::Flush(_) | Job::Probe(_) | Job::SharedSync(_) => None,
         }
     }
 }
@@ -114,6 +116,11 @@ impl StoreJob {
             Job::Flush(file) => {
                 file.flush_if_possible();
                 JobResult::Flush(file.directory.id())
+            }
+            Job::Probe(directories) => {
+                // Only the time counts. The other jobs find the errors.
+                directories.iter().for_each(|directory| drop(directory.probe_disk()));
+                JobResult::Probe
             }
             Job::Scrub(step) => JobResult::Scrub(step.run()),
             Job::State(partition, Work(work)) => {

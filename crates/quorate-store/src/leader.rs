@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_broker::__private::store::{
-    ReplicaAccess, can_commit, do_logs_match, is_member, is_out_of_space, set_readiness,
+    ReplicaAccess, can_commit, do_logs_match, is_out_of_space, set_state,
 };
 use quorate_broker::replicas::{
     FetchedData, LogPosition, PartitionReplica, ReplicaFetchRequest, ReplicaFetchResponse,
@@ -38,6 +38,8 @@ const MAX_COPY_BYTES: usize = 10 << 20;
 
 /// How often a leader without requests looks at the replicas for which it waits.
 pub(crate) const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+const OFFER_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The next batch usually brings the followers the high watermark within this time.
 const ANNOUNCE_DELAY: Duration = Duration::from_millis(3);
@@ -69,6 +71,7 @@ pub(crate) struct Leader {
     has_state: bool,
     /// With a state: the end of each follower's log, and when that has last changed.
     progress: BTreeMap<NodeId, (Offset, MonoTime)>,
+    next_offer: MonoTime,
 }
 
 impl Leader {
@@ -86,6 +89,7 @@ impl Leader {
             has_empty_entry: false,
             has_state,
             progress: BTreeMap::new(),
+            next_offer: MonoTime::ZERO,
         }
     }
 
@@ -112,7 +116,7 @@ impl Leader {
     ) {
         let follower = fetch.request.follower;
         if let Some(state) = fetch.state {
-            set_readiness(&self.isr, follower, state.readiness);
+            set_state(&self.isr, follower, state.readiness, state.applied);
         }
         match do_logs_match(replica.begin_fetch(round.now, fetch.request)) {
             Ok(do_match) => {
@@ -137,11 +141,14 @@ impl Leader {
         progressing.map(|(end, _)| *end).min()
     }
 
-    /// Whether the state of an in-sync follower has applied more than this.
-    pub(crate) fn has_follower_beyond(&self, applied: Option<Offset>) -> bool {
-        self.fetches.iter().any(|(follower, fetch)| {
-            fetch.state.and_then(|state| state.applied) > applied && is_member(&self.isr, *follower)
-        })
+    /// Whether a leader whose state cannot serve is to offer the partition again now.
+    pub(crate) fn is_offer_due(&mut self, round: &mut Round) -> bool {
+        let is_due = self.next_offer <= round.now;
+        if is_due {
+            self.next_offer = round.now + OFFER_INTERVAL;
+        }
+        round.wake_at(self.next_offer);
+        is_due
     }
 
     /// `is_disk_refusing` says whether the last sync has lacked space or a descriptor.

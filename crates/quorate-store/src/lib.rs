@@ -11,6 +11,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | `node` | queues the inputs of each replica, and decides which replica runs next, and where |
+//! | `probes` | finds the peers that this node cannot reach |
 //! | `jobs` | runs what may wait for the disk, and limits how much of it runs at once |
 //! | `syncs` | lets concurrent syncs share one, in the journal of their directory |
 //! | `storage` | opens, measures and removes replicas for the broker |
@@ -55,7 +56,7 @@
 //! 10. **Damage is mended in place, and cuts nothing** unless the partition has gone on without
 //!     the entry.
 //! 11. **Only jobs touch files.** So a disk that hangs stops neither the timeouts nor the other
-//!     topics, and the broker, which watches the jobs, can hand the partitions over.
+//!     topics, and the broker, which watches the jobs, can tell the controller.
 //! 12. **Only the replicas of a partition exchange its entries and checkpoints.** A refusal ends no
 //!     attempt, because the metadata of the refusing node may lag behind a move.
 //!
@@ -115,6 +116,7 @@ mod log;
 mod mender;
 mod messages;
 mod node;
+mod probes;
 mod reads;
 mod replica;
 mod requests;

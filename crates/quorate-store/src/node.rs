@@ -5,6 +5,9 @@
 //! replica, and any other job runs the replica's round itself, while its inputs wait. So a slow
 //! disk operation delays only its own partition. The flushes of the watermarks and the steps of the
 //! scrub are jobs too.
+//!
+//! The controller compares the disks of the nodes. So a node without syncs probes its disks, or it
+//! could not show that they are quick, or have recovered.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -23,6 +26,7 @@ use crate::jobs::{
 };
 use crate::log::LogSync;
 use crate::messages::{Body, Peer, PeerMessage, PeerProtocolError};
+use crate::probes::PeerProbes;
 use crate::replica::Input;
 use crate::requests::{StoreError, StoreRequest, StoreResponse};
 use crate::round::{POLL_INTERVAL, Round};
@@ -31,11 +35,11 @@ use crate::syncs::Syncs;
 use crate::turns::Turns;
 use crate::watermarks::FLUSH_INTERVAL;
 
-/// How often an idle node reads its clock, and shows the broker that its thread runs.
-const PULSE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node checks its peers, reads its clock, and shows the broker that its thread runs.
+const PULSE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A node that only serves reads would otherwise judge its followers by one old sync.
-const SYNC_TIME_LIFETIME: Duration = Duration::from_secs(30);
+/// The time without a finished sync after which the disks are probed.
+const PROBE_INTERVAL: Duration = Duration::from_millis(900);
 
 const SLOW_FLUSH_TIME: Duration = Duration::from_millis(700);
 
@@ -65,6 +69,8 @@ pub enum StoreOutput {
         /// Whether later messages may overtake this one.
         is_copy: bool,
     },
+    /// Connect to this node as to a leader, unless a connection is open or being opened.
+    Connect(NodeId),
     /// Run the job on another thread, and pass its result to [`StoreNode::on_job_done`].
     Run(StoreJob),
 }
@@ -93,8 +99,11 @@ pub struct StoreNode {
     flush_jobs: JobQueue,
     syncs: Syncs,
     turns: Turns,
-    /// How long the last sync has taken, and until when that says anything.
-    sync_time: (Duration, MonoTime),
+    /// How long the last sync has taken.
+    sync_time: Duration,
+    /// `None` while a probe of the disks runs.
+    next_probe: Option<MonoTime>,
+    peers: PeerProbes,
     callers: Callers,
     timers: BTreeSet<(MonoTime, PartitionId)>,
     queued_bytes: usize,
@@ -132,7 +141,9 @@ impl StoreNode {
             slots: BTreeMap::new(),
             ready: VecDeque::new(),
             jobs: JobQueue::new(MAX_JOBS_PER_TOPIC),
-            sync_time: Default::default(),
+            sync_time: Duration::ZERO,
+            next_probe: Some(MonoTime::ZERO),
+            peers: PeerProbes::default(),
             callers: Callers::default(),
             timers: BTreeSet::new(),
             queued_bytes: 0,
@@ -211,6 +222,7 @@ impl StoreNode {
 
     /// Reports a new connection to a leader, which may have lost any earlier fetch.
     pub fn on_connected(&mut self, leader: NodeId) {
+        self.peers.on_connected(leader);
         self.copies.remove(&leader);
         for partition in self.replicas.followers_of(leader) {
             self.schedule(partition).inputs.push(Input::Connected);
@@ -219,6 +231,7 @@ impl StoreNode {
 
     /// Reports that the connection to a leader has ended. The fetches on it get no response.
     pub fn on_disconnected(&mut self, leader: NodeId) {
+        self.peers.on_disconnected(leader);
         self.copies.remove(&leader);
     }
 
@@ -227,13 +240,13 @@ impl StoreNode {
         let duration = now.since(result.began);
         let partition = match result.result {
             JobResult::Sync(partition, result) => {
-                self.sync_time = (duration, now + SYNC_TIME_LIFETIME);
+                self.on_synced(now, duration);
                 self.syncs.on_finished();
                 self.slots.entry(partition).or_default().inputs.push(Input::Synced(result));
                 partition
             }
             JobResult::SharedSync(directory, appended) => {
-                self.sync_time = (duration, now + SYNC_TIME_LIFETIME);
+                self.on_synced(now, duration);
                 self.syncs.on_appended(directory);
                 for (partition, sync) in appended.finished {
                     self.syncs.on_finished();
@@ -266,6 +279,10 @@ impl StoreNode {
                 self.flushing.remove(&directory);
                 return;
             }
+            JobResult::Probe => {
+                self.next_probe = Some(now);
+                return self.on_synced(now, duration);
+            }
             JobResult::State(partition) => {
                 self.schedule(partition);
                 return self.state_jobs.on_done(partition.topic);
@@ -288,9 +305,16 @@ impl StoreNode {
         }
     }
 
+    fn on_synced(&mut self, now: MonoTime, duration: Duration) {
+        self.sync_time = duration;
+        self.link.iter().for_each(|(work, _)| work.set_sync_time(duration));
+        self.next_probe = self.next_probe.map(|_| now + PROBE_INTERVAL);
+    }
+
     /// Runs the replicas that have work. `now` comes from the broker's clock.
     pub fn drive(&mut self, now: MonoTime, wall: WallTime) {
         self.set_time(now, wall);
+        self.pulse();
         self.expire_requests();
         for round in self.replicas.take_changes() {
             self.schedule(round.partition);
@@ -353,18 +377,34 @@ impl StoreNode {
         }
 
         self.own_wall = wall;
-        if let Some((work, clock)) = &self.link {
+        if let Some((_, clock)) = &self.link {
             wall = clock.correct(now, wall);
             self.confirmed = clock.confirmed(now);
-            if self.pulse.as_ref().is_none_or(|(due, _)| *due <= now) {
-                self.pulse = Some((now + PULSE_INTERVAL, work.begin(now, None)));
-            }
         }
 
         if wall.0 < self.wall.0.saturating_sub(MAX_CLOCK_STEP_MS) {
             self.steady_since = wall;
         }
         (self.now, self.wall) = (now, wall);
+    }
+
+    fn pulse(&mut self) {
+        let is_due = self.pulse.as_ref().is_none_or(|(due, _)| *due <= self.now);
+        let Some((work, _)) = self.link.as_ref().filter(|_| is_due) else {
+            return;
+        };
+        let next = self.now + PULSE_INTERVAL;
+        self.pulse = Some((next, work.begin(next, None)));
+
+        let mut directories = Vec::from_iter(self.replicas.lock().watermarks.values().cloned());
+        directories.retain(|file| !file.directory.has_failed());
+        if let Some(first) = directories.first() {
+            let missing = self.peers.check(self.now, StoreLink(&first.directory));
+            self.outputs.extend(missing.into_iter().map(StoreOutput::Connect));
+        }
+        if self.next_probe.take_if(|at| *at <= self.now).is_some() {
+            self.start_job(Job::Probe(directories));
+        }
     }
 
     fn expire_requests(&mut self) {
@@ -425,15 +465,12 @@ impl StoreNode {
         round.steady_since = self.steady_since;
         round.confirmed = self.confirmed;
         round.is_backlogged = self.jobs.is_backlogged(partition.topic);
-        if self.now < self.sync_time.1 {
-            round.sync_time = self.sync_time.0;
-        }
 
         // When all disks become slow at once, this node's sync of a batch may have been the last
         // quick one. The flush after the previous commit then shows that the follower is no worse.
         let flush_times = self.flushing.values().map(|since| self.now.since(*since));
         let slow_flushes = flush_times.filter(|time| *time >= SLOW_FLUSH_TIME);
-        round.sync_time = slow_flushes.fold(round.sync_time, Duration::max);
+        round.sync_time = slow_flushes.fold(self.sync_time, Duration::max);
         round
     }
 

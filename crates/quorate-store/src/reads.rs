@@ -151,7 +151,7 @@ impl Reads {
 
         // A check is repeated even after its reads have given up. Clients with a short time limit
         // would otherwise never get a silent follower removed.
-        let is_waiting = replica.handle_stalls(round.now, round.sync_time, round.read_time);
+        let is_waiting = replica.handle_stalls(round.now, round.sync_time);
         if is_waiting || !self.unconfirmed.is_empty() {
             for (follower, check) in replica.take_leadership_checks(round.now) {
                 let body = Body::Confirm(check.leader_epoch, check.number);

@@ -29,8 +29,6 @@ use crate::watermarks::ScrubPosition;
 
 const SYNC_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-const HAND_OVER_INTERVAL: Duration = Duration::from_secs(1);
-
 /// A role that the storage has left for the replica's next job, with the limit on its segments.
 pub(crate) type NextRole = Arc<Mutex<Option<(AssignedReplica, u64)>>>;
 
@@ -179,8 +177,6 @@ impl StoreReplica {
             }
         }
         self.described_trust = self.replica.log().trust();
-        let has_crashed = matches!(self.described_trust, LogTrust::Crashed | LogTrust::Mending);
-        StoreLink(&assigned.directory).report_crashed(assigned.partition, has_crashed);
     }
 
     /// Syncs the log of a replica that does not lead. The entries for which the disk has no room
@@ -304,11 +300,12 @@ impl StoreReplica {
             return Offset(i64::MAX);
         };
         let (leader, follower) = match &mut self.role {
-            Role::Leader(leader) => (Some(&*leader), None),
+            Role::Leader(leader) => (Some(leader), None),
             Role::Follower(follower) => (None, Some(follower)),
             Role::Idle | Role::Stopped => (None, None),
         };
-        let needed_by_copies = leader.and_then(|leader| leader.needed_by_copies(round.now));
+        let needed_by_copies =
+            leader.as_ref().and_then(|leader| leader.needed_by_copies(round.now));
         let role = RoleView {
             is_leader: leader.is_some(),
             leader: follower.as_ref().map(|follower| follower.leader.id),
@@ -330,10 +327,8 @@ impl StoreReplica {
         {
             follower.on_state_changed(round);
         }
-        if status.has_failed() && leader.is_some_and(|it| it.has_follower_beyond(status.reached()))
-        {
-            StoreLink(self.replica.directory()).hand_over(round.partition);
-            round.wake_at(round.now + HAND_OVER_INTERVAL);
+        if !status.is_available() && leader.is_some_and(|leader| leader.is_offer_due(round)) {
+            StoreLink(self.replica.directory()).hand_over(round.partition, status.reached());
         }
         limit
     }

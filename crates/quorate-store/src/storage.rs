@@ -356,7 +356,6 @@ impl ReplicaStorage for StoreStorage {
         if let Some(hosted) = hosted {
             self.replicas.change(partition, &hosted.replica, StoreReplica::stop);
             let replica = &mut hosted.replica.lock().replica;
-            StoreLink(directory).report_crashed(partition, false);
             StoreLink(directory).report_loss(partition, None);
 
             // The files may be kept, and be the last copy.

@@ -7,7 +7,6 @@ use quorate_metadata::PartitionId;
 use quorate_types::{ErrorCode, LeaderEpoch, MonoTime, NodeId};
 
 use super::SharedIsr;
-use super::stalls::Stall;
 
 /// A follower ignores a check until it knows the epoch, and a connection can lose it.
 const RESEND_INTERVAL: Duration = Duration::from_millis(50);
@@ -81,13 +80,13 @@ impl Confirmations {
         })
     }
 
-    /// Returns the stall that has just reached its limit, and whether the leader still waits.
+    /// Returns whether followers have just stalled, and whether the leader still waits.
     pub(super) fn find_stall(
         &self,
         now: MonoTime,
         sync_time: Duration,
         isr: &SharedIsr,
-    ) -> (Option<Stall>, bool) {
+    ) -> (bool, bool) {
         isr.update(|isr| {
             (isr.find_stall(now, sync_time, self.sent, |id| self.echo_of(id)), isr.is_waiting())
         })

@@ -37,6 +37,7 @@ impl DiskMonitor {
         let what = match hang {
             None => return outputs,
             Some(Hang::Store | Hang::Topics) => "a disk operation of the store has not returned",
+            Some(Hang::Metadata) => "a write of the metadata log has not returned",
             Some(Hang::Storage(Activity::Measuring { .. })) => {
                 "the storage has not returned from `measure`"
             }

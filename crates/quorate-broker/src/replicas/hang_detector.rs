@@ -1,4 +1,5 @@
-//! Notices a call of the storage, or a job of a store, that does not return.
+//! Notices a call of the storage, a job of a store, or a write of the metadata log that does not
+//! return.
 //!
 //! Heartbeats go on while a disk hangs, so the controller would keep relying on the broker. The
 //! detector runs on the broker's thread, which never waits for the disks of the replicas. Only a
@@ -14,8 +15,9 @@ use quorate_types::{MonoTime, TopicId};
 
 pub(super) const HANG_TIME: Duration = Duration::from_secs(30);
 
-/// Heartbeats cause more frequent ticks, so a longer gap means that the whole process has paused.
-const MAX_TICK_GAP: Duration = Duration::from_secs(10);
+/// A store's heartbeats cause more frequent ticks, so a longer gap means that the whole process has
+/// paused.
+const MAX_TICK_GAP: Duration = Duration::from_millis(2500);
 
 /// How long the store's threads get to show that they run again.
 const TIME_TO_RESUME: Duration = Duration::from_secs(3);
@@ -39,6 +41,7 @@ struct Unfinished {
     count: u64,
     /// The topic and the start of each piece, oldest first.
     pieces: BTreeMap<u64, (Option<TopicId>, MonoTime)>,
+    sync_time: Duration,
 }
 
 /// A piece of [`StoreWork`], which ends when this value is dropped.
@@ -48,10 +51,15 @@ pub struct WatchedWork(StoreWork, u64);
 impl StoreWork {
     /// Begins work for one topic, or work on which all topics depend.
     pub fn begin(&self, now: MonoTime, topic: Option<TopicId>) -> WatchedWork {
-        let Unfinished { count, pieces } = &mut *self.0.lock();
+        let Unfinished { count, pieces, .. } = &mut *self.0.lock();
         *count += 1;
         pieces.insert(*count, (topic, now));
         WatchedWork(self.clone(), *count)
+    }
+
+    /// Reports how long the last sync has taken.
+    pub fn set_sync_time(&self, time: Duration) {
+        self.0.lock().sync_time = time;
     }
 
     fn older_than(&self, now: MonoTime, age: Duration) -> BTreeSet<Option<TopicId>> {
@@ -84,8 +92,9 @@ pub(super) enum Hang {
     Storage(Activity),
     /// The store's thread, or a job for all its topics.
     Store,
-    /// Only jobs of single topics, whose partitions the node hands over.
+    /// Only jobs of single topics.
     Topics,
+    Metadata,
 }
 
 impl Hang {
@@ -98,6 +107,8 @@ impl Hang {
 #[derive(Debug, Default)]
 pub(super) struct HangDetector {
     pub store: StoreWork,
+    /// How long the running write of the metadata log has taken so far.
+    pub metadata_delay: Duration,
     calls: CallCounter,
     seen_calls: u64,
     last_progress: MonoTime,
@@ -123,8 +134,10 @@ impl HangDetector {
             self.resuming_until = now + TIME_TO_RESUME;
         }
 
-        let topics = self.hung_topics(now, HANG_TIME);
+        let mut topics = self.store.older_than(now, HANG_TIME);
+        topics.retain(|_| self.resuming_until <= now);
         let hangs = [
+            (self.metadata_delay >= HANG_TIME).then_some(Hang::Metadata),
             topics.contains(&None).then_some(Hang::Store),
             (now.since(self.last_progress) >= HANG_TIME).then_some(Hang::Storage(activity)),
             (!topics.is_empty()).then_some(Hang::Topics),
@@ -132,8 +145,47 @@ impl HangDetector {
         hangs.into_iter().flatten().min_by_key(|hang| hang.is_harmless())
     }
 
-    /// The topics for which the store's work has hung for this long. `None` stands for all topics.
-    pub(super) fn hung_topics(&self, now: MonoTime, time: Duration) -> BTreeSet<Option<TopicId>> {
-        if now < self.resuming_until { BTreeSet::new() } else { self.store.older_than(now, time) }
+    /// How long the last sync of the store has taken, or the oldest unfinished work so far. The
+    /// controller compares this time with those of the other nodes.
+    pub(super) fn disk_delay(&self, now: MonoTime) -> Duration {
+        if now < self.resuming_until || now.since(self.last_tick) > MAX_TICK_GAP {
+            return Duration::ZERO;
+        }
+        let store = self.store.0.lock();
+        let ages = store.pieces.values().map(|(_, began)| now.since(*began));
+        ages.fold(store.sync_time.max(self.metadata_delay), Duration::max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> MonoTime {
+        MonoTime::ZERO + Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn a_metadata_log_that_hangs_is_a_delay_at_first_and_later_a_hang() {
+        let mut detector = HangDetector::default();
+        for seconds in 0..=30 {
+            detector.metadata_delay = Duration::from_secs(seconds);
+            let hang = detector.tick(at(seconds), Activity::Other);
+            assert_eq!(hang, (seconds == 30).then_some(Hang::Metadata));
+            assert_eq!(detector.disk_delay(at(seconds)), detector.metadata_delay);
+        }
+    }
+
+    #[test]
+    fn a_pause_of_the_process_is_no_delay_of_its_disk_unless_the_work_then_stays_unfinished() {
+        let mut detector = HangDetector::default();
+        let _work = detector.store.begin(at(0), None);
+        assert_eq!(detector.disk_delay(at(5)), Duration::ZERO);
+
+        let delays = [5, 7, 8].map(|seconds| {
+            detector.tick(at(seconds), Activity::Other);
+            detector.disk_delay(at(seconds)).as_secs()
+        });
+        assert_eq!(delays, [0, 0, 8]);
     }
 }

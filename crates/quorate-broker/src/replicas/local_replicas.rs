@@ -213,13 +213,19 @@ impl LocalReplicas {
             report.doubts_metadata = self.trim_lease.has_doubts();
             let quarantined = self.table.quarantined_topics.iter().take(StoreReport::MAX_ITEMS);
             report.quarantined = quarantined.map(|topic| topic.0).collect();
-            self.store_monitor.add_to_report(now, &mut report);
+            let delay = self.disks.hang_detector.disk_delay(now);
+            report.disk_delay_ms = delay.as_millis().try_into().unwrap_or(i64::MAX);
+            self.store_monitor.add_to_report(&self.table, &mut report);
             report.add_to(&mut heartbeat.unknown_tags);
         }
     }
 
     pub(crate) fn set_wall_time(&self, now: MonoTime, wall: WallTime) {
         self.store_clock.correct(now, wall);
+    }
+
+    pub(crate) fn set_metadata_delay(&mut self, delay: Duration) {
+        self.disks.hang_detector.metadata_delay = delay;
     }
 
     /// Corrects the clock of a store, and renews its lease for trimming.
@@ -334,15 +340,14 @@ impl LocalReplicas {
             self.table.resume_rebuilds();
         }
 
-        self.handle_notifications(now);
-        self.store_monitor.tick(now, &self.table, &self.disks.hang_detector);
+        self.handle_notifications();
         if self.next_heartbeat.is_some_and(|at| at <= now) || self.store_monitor.take_news() {
             self.next_heartbeat = Some(now + HEARTBEAT_INTERVAL);
             self.table.outputs.push_back(ReplicasOutput::HeartbeatNeeded);
         }
     }
 
-    fn handle_notifications(&mut self, now: MonoTime) {
+    fn handle_notifications(&mut self) {
         for notification in self.table.notifications.take_all() {
             match notification {
                 Notification::IsrProposed(partition) => {
@@ -351,8 +356,12 @@ impl LocalReplicas {
                     let output = change.map(|change| ReplicasOutput::ProposeIsr(partition, change));
                     self.table.outputs.extend(output);
                 }
-                Notification::Stalled(partition, stall) => {
-                    self.store_monitor.on_stall(now, &self.table, partition, stall);
+                Notification::FollowersStalled => self.store_monitor.on_stall(),
+                Notification::StateBehind(partition, end) => {
+                    let isr = self.table.isr(partition);
+                    isr.inspect(|isr| {
+                        isr.update(|isr| self.store_monitor.offer(partition, isr, end))
+                    });
                 }
                 Notification::MeasurementNeeded => self.disks.reporter.request_measurement(),
                 Notification::LogChanged(partition) => self.table.describe_again(partition),
@@ -465,7 +474,7 @@ impl LocalReplicas {
 
     pub(crate) fn on_job_done(&mut self, now: MonoTime, result: StorageJobResult) {
         // A replica that has failed during the job must not count as a log that cannot report.
-        self.handle_notifications(now);
+        self.handle_notifications();
         for replica in &result.described {
             self.table.on_log_described(replica);
         }

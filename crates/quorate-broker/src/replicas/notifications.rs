@@ -8,21 +8,33 @@ use std::task::Waker;
 
 use parking_lot::Mutex;
 use quorate_metadata::PartitionId;
-use quorate_types::DirectoryId;
+use quorate_types::{DirectoryId, Offset};
 
-use super::stalls::Stall;
 use crate::clean_shutdown::ClosedReplica;
 
 /// An event that the broker has to handle.
 #[derive(Debug)]
 pub(super) enum Notification {
     IsrProposed(PartitionId),
-    Stalled(PartitionId, Stall),
+    FollowersStalled,
+    /// The state of a leader cannot serve, and another one may, if it has applied more than this.
+    StateBehind(PartitionId, Option<Offset>),
     MeasurementNeeded,
     LogChanged(PartitionId),
-    DirectoryFailed { directory: DirectoryId, reason: String },
-    ReplicaClosed { partition: PartitionId, directory: DirectoryId, closed: ClosedReplica },
-    ReplicaFailed { partition: PartitionId, directory: DirectoryId, reason: String },
+    DirectoryFailed {
+        directory: DirectoryId,
+        reason: String,
+    },
+    ReplicaClosed {
+        partition: PartitionId,
+        directory: DirectoryId,
+        closed: ClosedReplica,
+    },
+    ReplicaFailed {
+        partition: PartitionId,
+        directory: DirectoryId,
+        reason: String,
+    },
 }
 
 /// The events that the broker has not handled yet. Clones share the queue.

@@ -7,7 +7,7 @@ use quorate_types::{
     Backoff, BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, PartitionEpoch,
 };
 
-use super::stalls::{MAX_FOLLOWER_STALL, Stall, Wait};
+use super::stalls::{MAX_FOLLOWER_STALL, Wait};
 use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 
 /// The longest pause before a follower that has stalled its leader may try again.
@@ -73,7 +73,7 @@ pub enum StateReadiness {
 /// These rules apply only to the leaders of `quorate::store`. Other brokers keep Kafka's timing.
 ///
 /// 11. A follower that alone holds up a commit or a confirmed read for a second is removed, if the
-///     ISR keeps its minimum and two members without it.
+///     ISR keeps its minimum without it.
 /// 12. That follower neither joins nor holds up the high watermark during a pause, which doubles
 ///     with each stall, up to a minute. The pause has no effect while the leader lacks followers.
 /// 13. A follower whose state is not running yet, or lags, is paused in the same way. A follower
@@ -183,6 +183,8 @@ struct Follower {
     pause: Backoff,
     /// Rule 13.
     readiness: StateReadiness,
+    /// How far the follower's state is, if it runs.
+    applied: Option<Offset>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -368,13 +370,7 @@ impl PartitionIsr {
         }
 
         let fetch = Fetch { at: now, broker_epoch, offset, leader_log_end: self.log_end };
-        let has_advanced = self.followers[index].log_end() < Some(offset);
         self.followers[index].record_fetch(fetch, self.max_lag);
-
-        // A leader below its minimum is not at fault while a follower catches up.
-        if has_advanced && self.is_below_min_isr() {
-            self.wait = None;
-        }
 
         // Rules 12 and 13.
         let needs_follower =
@@ -459,7 +455,7 @@ impl PartitionIsr {
         self.advance_high_watermark();
     }
 
-    /// Applies rule 11, and returns the stall that has just reached its limit. `check` is the
+    /// Applies rule 11, and returns whether it has just applied. `check` is the
     /// latest leadership check, and `echo_of` the latest one that a follower has confirmed. Call
     /// this method after each answer, and at least twice a second while the leader
     /// [waits](Self::is_waiting).
@@ -469,31 +465,25 @@ impl PartitionIsr {
         sync_time: Duration,
         check: u64,
         echo_of: impl Fn(NodeId) -> u64,
-    ) -> Option<Stall> {
+    ) -> bool {
         let end = if self.high_watermark < self.log_end { self.log_end } else { Offset::ZERO };
         let mut waits = self.wait.take().into_iter().chain([Wait::new(now, end, check)]);
-        let (mut wait, late) = waits.find_map(|wait| {
+        let Some((mut wait, late)) = waits.find_map(|wait| {
             let late = self.late_replicas(&wait, &echo_of);
-            let can_grow = self.is_below_min_isr() && self.followers.iter().any(|it| it.is_active);
-            (self.phase == Phase::Leading && (can_grow || !late.is_empty())).then_some((wait, late))
-        })?;
-
-        let answered = self.isr.iter().filter(|member| !late.contains(member)).count();
-        let cause = if late.contains(&self.leader) {
-            (answered > 0).then_some(Stall::Leader)
-        } else if self.is_below_min_isr() || (answered == 1 && self.isr.len() > 1) {
-            Some(Stall::Unanswered)
-        } else {
-            let is_enough = answered == self.isr.len() || answered >= self.required_members();
-            is_enough.then_some(Stall::Followers)
+            (self.phase == Phase::Leading && !late.is_empty()).then_some((wait, late))
+        }) else {
+            return false;
         };
 
-        let stall = wait.advance(now, cause, sync_time);
-        self.wait = Some(if stall.is_some() { Wait::new(now, wait.end, wait.check) } else { wait });
-        if stall == Some(Stall::Followers) {
+        let answered = self.isr.iter().filter(|member| !late.contains(member)).count();
+        let has_enough = !late.contains(&self.leader) && answered >= self.required_members();
+        let has_stalled = wait.advance(now, has_enough, sync_time);
+        if has_stalled {
+            wait = Wait::new(now, wait.end, wait.check);
             self.remove_stalled_followers(now, &late);
         }
-        stall
+        self.wait = Some(wait);
+        has_stalled
     }
 
     /// Whether the last [search for a stall](Self::find_stall) has found something to wait for.
@@ -644,10 +634,29 @@ impl PartitionIsr {
         self.followers.iter().position(|known| known.id == id).ok_or(ErrorCode::UnknownLeaderEpoch)
     }
 
-    pub(super) fn set_readiness(&mut self, id: NodeId, readiness: StateReadiness) {
+    pub(super) fn set_state(
+        &mut self,
+        id: NodeId,
+        readiness: StateReadiness,
+        applied: Option<Offset>,
+    ) {
         if let Some(follower) = self.followers.iter_mut().find(|follower| follower.id == id) {
-            follower.readiness = readiness;
+            (follower.readiness, follower.applied) = (readiness, applied);
         }
+    }
+
+    /// The in-sync followers whose states keep up and have applied more than `end`, the furthest
+    /// one first.
+    pub(super) fn successors(&self, end: Option<Offset>) -> Vec<NodeId> {
+        let ready = self.members_with(StateReadiness::Ready);
+        let mut able = Vec::from_iter(ready.filter(|follower| follower.applied > end));
+        able.sort_by_key(|follower| std::cmp::Reverse(follower.applied));
+        able.into_iter().map(|follower| follower.id).collect()
+    }
+
+    fn members_with(&self, readiness: StateReadiness) -> impl Iterator<Item = &Follower> {
+        let members = self.followers.iter().filter(|follower| self.isr.contains(&follower.id));
+        members.filter(move |follower| follower.is_active && follower.readiness == readiness)
     }
 
     pub(super) fn is_out_of_space(&self, id: NodeId) -> bool {
@@ -768,6 +777,7 @@ impl Follower {
             has_stalled: false,
             pause: Backoff::new(MAX_FOLLOWER_STALL, MAX_STALL_PAUSE),
             readiness: StateReadiness::Ready,
+            applied: None,
         }
     }
 

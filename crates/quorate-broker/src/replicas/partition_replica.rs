@@ -13,7 +13,6 @@ use super::checked_log::{CheckedLog, invalid_log};
 use super::confirmations::Confirmations;
 use super::log_reporter::LogDescription;
 use super::notifications::Notification;
-use super::stalls::{MAX_LEADER_STALL, Stall};
 use super::write_budget::Append;
 use super::{
     AssignedReplica, EpochEnd, FetchedData, FollowedLeader, LeadershipCheck, LogEntry, LogPosition,
@@ -892,22 +891,15 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         self.confirmations.is_confirmed(check.number, &self.leader_isr(None)?)
     }
 
-    /// Removes the followers that hold up this leader, or reports that the leader is at fault.
-    /// Returns whether the leader waits for an answer, and must make this call again soon. A sync
-    /// takes `sync_time` on this node, and reads have kept the leader busy for `read_time` since
-    /// the last call.
-    pub(super) fn handle_stalls(
-        &self,
-        now: MonoTime,
-        sync_time: Duration,
-        read_time: Duration,
-    ) -> bool {
+    /// Removes the followers that hold up this leader. Returns whether the leader waits for an
+    /// answer, and must make this call again soon. A sync takes `sync_time` on this node.
+    pub(super) fn handle_stalls(&self, now: MonoTime, sync_time: Duration) -> bool {
         let Ok(isr) = self.leader_isr(None) else {
             return false;
         };
-        let (stall, is_waiting) = self.confirmations.find_stall(now, sync_time, &isr);
-        if let Some(stall) = stall.or((read_time >= MAX_LEADER_STALL).then_some(Stall::Leader)) {
-            self.directory.notify(Notification::Stalled(self.partition, stall));
+        let (has_stalled, is_waiting) = self.confirmations.find_stall(now, sync_time, &isr);
+        if has_stalled {
+            self.directory.notify(Notification::FollowersStalled);
         }
         is_waiting
     }

@@ -33,8 +33,9 @@ pub trait ReplicaAccess<L> {
     fn restore_high_watermark(&mut self, stored: Offset);
     /// Lets the log continue at another committed position.
     fn skip_entries(&mut self, skip: impl FnOnce(&mut L) -> io::Result<()>);
-    /// Acts on whoever holds up a leader. Returns whether to call again within half a second.
-    fn handle_stalls(&self, now: MonoTime, sync_time: Duration, read_time: Duration) -> bool;
+    /// Removes the followers that hold up a leader. Returns whether to call again within half a
+    /// second.
+    fn handle_stalls(&self, now: MonoTime, sync_time: Duration) -> bool;
     /// Removes entries that a replica which does not lead has never synced.
     fn drop_unsynced(&mut self, end: Offset) -> Result<(), ErrorCode>;
     /// Appends the entry that commits the entries of earlier epochs.
@@ -82,8 +83,8 @@ impl<L: ReplicaLog> ReplicaAccess<L> for PartitionReplica<L> {
         self.skip_entries(skip);
     }
 
-    fn handle_stalls(&self, now: MonoTime, sync_time: Duration, read_time: Duration) -> bool {
-        self.handle_stalls(now, sync_time, read_time)
+    fn handle_stalls(&self, now: MonoTime, sync_time: Duration) -> bool {
+        self.handle_stalls(now, sync_time)
     }
 
     fn drop_unsynced(&mut self, end: Offset) -> Result<(), ErrorCode> {
@@ -149,13 +150,8 @@ pub fn is_out_of_space(isr: &SharedIsr, follower: NodeId) -> bool {
 }
 
 /// Takes what a follower says of its state. Call this function before each of its fetches counts.
-pub fn set_readiness(isr: &SharedIsr, follower: NodeId, readiness: StateReadiness) {
-    isr.update(|isr| isr.set_readiness(follower, readiness));
-}
-
-/// Whether a node is in the ISR that the controller has committed.
-pub fn is_member(isr: &SharedIsr, node: NodeId) -> bool {
-    isr.update(|isr| isr.members().contains(&node))
+pub fn set_state(isr: &SharedIsr, id: NodeId, readiness: StateReadiness, applied: Option<Offset>) {
+    isr.update(|isr| isr.set_state(id, readiness, applied));
 }
 
 /// Whether the leader leads with its minimum ISR, whether or not its directory has room.

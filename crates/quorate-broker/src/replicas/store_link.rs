@@ -3,8 +3,9 @@
 //! A store reads the metadata when it opens or mends a log, and has news for the heartbeats at any
 //! time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use quorate_metadata::__private::store_nodes::peers_of;
 use quorate_metadata::__private::watermarks::stored_generations;
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_protocol::extensions::{
@@ -15,7 +16,6 @@ use quorate_types::{DirectoryId, LeaderEpoch, MonoTime, NodeId, Offset};
 use super::agreed_clock::AgreedClock;
 use super::hang_detector::StoreWork;
 use super::notifications::Notification;
-use super::stalls::Stall;
 use super::{ReplicaDirectory, ReplicaStorageConfig};
 use crate::clean_shutdown::ClosedReplicas;
 
@@ -28,7 +28,7 @@ pub(super) struct SharedWithStore {
     damaged: BTreeMap<PartitionId, Offset>,
     lost: BTreeMap<PartitionId, LostEntries>,
     states: BTreeMap<PartitionId, StateProblem>,
-    crashed: BTreeSet<PartitionId>,
+    unreachable: Vec<NodeId>,
     trims_until: MonoTime,
     /// All directories have the same two.
     pub work: StoreWork,
@@ -142,9 +142,9 @@ impl StoreLink<'_> {
         };
     }
 
-    /// Offers the leadership of a partition whose state has failed only on this node.
-    pub fn hand_over(self, id: PartitionId) {
-        self.0.notify(Notification::Stalled(id, Stall::State));
+    /// Offers a leadership to the followers whose states keep up, and have applied more than `end`.
+    pub fn hand_over(self, id: PartitionId, end: Option<Offset>) {
+        self.0.notify(Notification::StateBehind(id, end));
     }
 
     /// The bytes that the directory could take at its last measurement.
@@ -152,13 +152,19 @@ impl StoreLink<'_> {
         self.0.budget().room()
     }
 
-    /// Reports whether a log has been through a crash since it was last in sync.
-    pub fn report_crashed(self, id: PartitionId, has_crashed: bool) {
-        let crashed = &mut self.0.shared_with_store().crashed;
-        match has_crashed {
-            true => crashed.insert(id),
-            false => crashed.remove(&id),
+    /// The running nodes with which this one shares a partition.
+    pub fn peers(self) -> Vec<NodeId> {
+        let (broker, image) = {
+            let shared = self.0.shared_with_store();
+            (shared.broker, shared.image.clone())
         };
+        let running = peers_of(&image, broker).into_iter().filter(|peer| peer.is_active());
+        running.map(|peer| peer.id).collect()
+    }
+
+    /// Reports the peers to which the node cannot connect. One directory speaks for all.
+    pub fn report_unreachable(self, peers: Vec<NodeId>) {
+        self.0.shared_with_store().unreachable = peers;
     }
 
     /// What the broker watches for hangs.
@@ -181,10 +187,10 @@ impl StoreLink<'_> {
 pub(super) fn store_report<'a>(
     directories: impl Iterator<Item = &'a ReplicaDirectory>,
 ) -> StoreReport {
-    let mut report = StoreReport { is_intact: true, ..Default::default() };
+    let mut report = StoreReport::default();
     for directory in directories.filter(|it| !it.has_failed()) {
         let shared = directory.shared_with_store();
-        report.is_intact &= shared.crashed.is_empty();
+        report.unreachable.extend(shared.unreachable.iter().map(|peer| peer.0));
         report.generations.extend(shared.generation.map(|generation| DirectoryGeneration {
             directory_id: directory.id().0,
             generation,
@@ -214,6 +220,7 @@ pub(super) fn store_report<'a>(
             ..Default::default()
         }));
     }
+    report.unreachable.truncate(StoreReport::MAX_ITEMS);
     report.generations.truncate(StoreReport::MAX_ITEMS);
     report
 }

@@ -4,7 +4,7 @@
 //!    happens once.
 //! 2. The broker's partitions are updated for that state, in steps.
 //! 3. Replicas in failed directories leave their ISRs, in steps.
-//! 4. A change of the cordoned directories is written, and leaders without space hand over.
+//! 4. A change of the cordoned directories is written, and a sick or full leader hands over.
 //!
 //! The response waits for the commit of all earlier records, with one exception. A broker that is
 //! unfenced and stays so does not wait for the steps of a long operation, if its registration is
@@ -159,7 +159,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         // An outdated heartbeat must not overwrite the directories of a newer heartbeat.
         if !is_outdated {
             update_cordoned_directories(proposal, request)?;
-            self.replication.hand_over_leaders_without_space(proposal, id)?;
+            self.replication.hand_over_leaders(proposal, id)?;
             let end = proposal.next_offset();
             proposal.managers_mut().sessions.hold_response(id, end);
         }
@@ -248,7 +248,8 @@ fn start_state_change<C: ControllerContext>(
     let epoch = BrokerEpoch(request.broker_epoch);
     let sessions = &proposal.managers().sessions;
     let want_fence = request.want_fence || must_fence_hung_broker(proposal, id, was_fenced);
-    let is_hung = |other| proposal.managers().disks.is_hung(other, proposal.now());
+    let disks = &proposal.managers().disks;
+    let is_hung = |other| disks.is_hung(other, proposal.now()) || disks.stores.is_sick(other);
     let next_state = sessions.next_control_state(proposal.image(), request, want_fence, is_hung);
     let state = sessions.broker_control_state(id, was_fenced);
     let changes = next_state != state;

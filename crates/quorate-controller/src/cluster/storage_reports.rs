@@ -12,10 +12,11 @@
 //! 5. **The [generations](watermarks) of a store's directories are stored before the node is
 //!    unfenced, and then at most once in each session timeout.** A disk that is restored from an
 //!    earlier snapshot is noticed.
-//! 6. **A store's node hands a partition over at its own request,** if another replica can serve
-//!    it.
+//! 6. **A store's node loses its leaderships while it is [sick](crate::heartbeat::Sickness).** It
+//!    can also offer a partition to followers whose states are further.
 //!
-//! Elections avoid a broker that hangs or is out of space, and no shutdown waits for a hung broker.
+//! Elections avoid a broker that hangs, is sick or is out of space. No shutdown waits for a hung or
+//! sick broker.
 
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ use quorate_metadata::ConfigResource;
 use quorate_metadata::balancing::OUT_OF_SPACE_CONFIG;
 use quorate_protocol::extensions::{DiskReport, Extension, StoreReport};
 use quorate_protocol::messages::BrokerHeartbeatRequest;
-use quorate_types::{DirectoryId, MonoTime, NodeId};
+use quorate_types::{DirectoryId, MonoTime, NodeId, Offset};
 
 use super::broker_settings::push_config;
 use crate::context::{ControllerContext, ManagerProposal};
@@ -91,14 +92,19 @@ pub(super) fn handle_store_report<C: ControllerContext>(
     let (image, now) = (proposal.image().clone(), proposal.now());
     let interval = proposal.managers().sessions.config().timeout;
     let time = (now, proposal.wall_time());
+    let committed = proposal.stable_end();
     let stores = &mut proposal.managers_mut().disks.stores;
-    let store = stores.on_report(&image, id, &report, received_at, time);
-    let is_due = is_fenced || store.stored_at.is_none_or(|at| now.since(at) >= interval);
+    stores.on_report(&image, id, &report, received_at, time);
+    let applied = Offset::from_wire(request.current_metadata_offset);
+    stores.judge(&image, id, applied, committed);
+
+    let stored_at = stores.stored_at(id);
+    let is_due = is_fenced || stored_at.is_none_or(|at| now.since(at) >= interval);
     if generations == stored || !is_due {
         return Ok(());
     }
 
-    store.stored_at = Some(now);
+    *stored_at = Some(now);
     let value = watermarks::format_generations(&generations);
     push_config(proposal, id, watermarks::GENERATIONS_CONFIG, Some(&value))
 }

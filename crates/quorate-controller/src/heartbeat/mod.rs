@@ -67,11 +67,12 @@ mod log_progress;
 mod reported_disks;
 mod reported_stores;
 mod sessions;
+mod sickness;
 
 pub(crate) use broker_control_state::{BrokerControlState, has_applied_registration};
 pub(crate) use reported_disks::{ReportedDisk, ReportedDisks};
 pub(crate) use reported_stores::ReportedStores;
-pub use reported_stores::Sickness;
 pub use sessions::{
     BrokerHeartbeatManager, BrokerHeartbeatState, BrokerSessionConfig, FenceReason,
 };
+pub use sickness::Sickness;

@@ -3,7 +3,9 @@
 //! Nothing here is replicated: each heartbeat repeats all that still holds.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use quorate_metadata::__private::store_nodes::peers_of;
 use quorate_metadata::__private::store_settings::are_stores;
 use quorate_metadata::__private::watermarks::has_watermarks;
 use quorate_metadata::{MetadataImage, PartitionId};
@@ -11,25 +13,8 @@ use quorate_protocol::extensions::{ClockError, LostEntries, StateProblem, StoreR
 use quorate_protocol::records::MetadataRecord;
 use quorate_types::{MonoTime, NodeId, Offset, TopicId, WallTime};
 
-/// Why a running node of a store holds up partitions, or would.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub enum Sickness {
-    /// Leaders have removed the node from their ISRs, because it alone has not answered them.
-    StalledFollower,
-    /// The node has offered its leaderships, because its followers have not answered it.
-    UnansweredLeader,
-    /// The node has offered its leaderships, because its syncs take much longer than its
-    /// followers'.
-    SlowLeader,
-    /// The node has offered a leadership, because that partition's state has failed only there.
-    FailedState,
-    /// The clocks of most nodes contradict the node's clock.
-    WrongClock {
-        /// How far the clock is ahead, or behind if the value is negative.
-        ahead_ms: i64,
-    },
-}
+use super::sessions::MAX_STORE_HEARTBEAT_AGE;
+use super::sickness::{PeerReport, Sickness, Symptoms};
 
 /// What the active controller has heard. A clone is cheap.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -38,23 +23,29 @@ pub(crate) struct ReportedStores(im::OrdMap<NodeId, ReportedStore>);
 /// What is known of a node of a store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ReportedStore {
-    /// When this controller has last stored the node's generations.
-    pub stored_at: Option<MonoTime>,
+    stored_at: Option<MonoTime>,
     /// The entries that the node cannot read, and that no running replica can supply.
     pub damaged: BTreeMap<PartitionId, Offset>,
     pub lost: Vec<LostEntries>,
     pub quarantined: Vec<TopicId>,
     pub states: Vec<(PartitionId, StateProblem)>,
-    /// Whether none of the node's logs has been through a crash since it was last in sync.
-    pub is_intact: bool,
     /// Why the node should not lead.
-    pub stall: Option<Sickness>,
+    pub sickness: Option<Sickness>,
+    received_at: MonoTime,
+    disk_delay: Duration,
+    unreachable: Vec<NodeId>,
+    /// The last offset that the node has applied, and since when it has lacked later ones.
+    applied: (Option<Offset>, MonoTime),
     stalled_followers: Vec<NodeId>,
     /// The node's time at the start of this controller's monotonic clock. Unlike a distance from
     /// the controller's wall clock, this value stays right if that clock jumps.
     clock_origin: Option<i64>,
     /// What the node learns of its clock, and the distance of that clock from most others.
     pub clock_error: Option<(ClockError, i64)>,
+}
+
+fn is_running(image: &MetadataImage, node: NodeId) -> bool {
+    image.broker(node).is_some_and(|broker| broker.is_active())
 }
 
 fn origin(wall: WallTime, now: MonoTime) -> i64 {
@@ -74,7 +65,7 @@ impl ReportedStores {
         report: &StoreReport,
         received_at: MonoTime,
         (now, own_time): (MonoTime, WallTime),
-    ) -> &mut ReportedStore {
+    ) {
         let clock_origin =
             (report.clock_ms != 0).then(|| origin(WallTime(report.clock_ms), received_at));
         let clock_error = clock_origin
@@ -94,8 +85,7 @@ impl ReportedStores {
         let quarantined =
             report.quarantined.iter().take(StoreReport::MAX_ITEMS).map(|id| TopicId(*id));
         let followers = report.stalled_followers.iter().take(StoreReport::MAX_ITEMS);
-        let slow = report.is_slow.then_some(Sickness::SlowLeader);
-        let unanswered = report.is_unanswered.then_some(Sickness::UnansweredLeader);
+        let unreachable = report.unreachable.iter().take(StoreReport::MAX_ITEMS);
 
         let store = self.0.entry(node).or_default();
         *store = ReportedStore {
@@ -104,13 +94,64 @@ impl ReportedStores {
             lost: lost.cloned().collect(),
             quarantined: quarantined.filter(exists).collect(),
             states: states.collect(),
-            is_intact: report.is_intact,
-            stall: slow.or(unanswered).or(report.has_failed_state.then_some(Sickness::FailedState)),
+            sickness: store.sickness,
+            received_at,
+            disk_delay: Duration::from_millis(report.disk_delay_ms.max(0).unsigned_abs()),
+            unreachable: unreachable.copied().map(NodeId).collect(),
+            applied: store.applied,
             stalled_followers: followers.copied().map(NodeId).collect(),
             clock_origin,
             clock_error,
         };
-        store
+    }
+
+    /// When this controller has last stored the node's generations.
+    pub(crate) fn stored_at(&mut self, node: NodeId) -> &mut Option<MonoTime> {
+        &mut self.0.entry(node).or_default().stored_at
+    }
+
+    /// Judges a node after its report. It has applied the metadata up to `applied`, and the records
+    /// before `committed` are committed.
+    pub(crate) fn judge(
+        &mut self,
+        image: &MetadataImage,
+        node: NodeId,
+        applied: Option<Offset>,
+        committed: Offset,
+    ) {
+        let Some(own) = self.get(node) else {
+            return;
+        };
+        let (now, (earlier, since)) = (own.received_at, own.applied);
+        let stands_still = applied == earlier && applied.is_some_and(|last| last + 1 < committed);
+        let since = if stands_still { since } else { now };
+
+        let missed_by = |node| {
+            let reporters = self.0.iter().filter(|(_, store)| store.unreachable.contains(&node));
+            reporters.filter(|(id, _)| is_running(image, **id)).count()
+        };
+        let report_of = |id| {
+            let store = self.get(id);
+            let recent = store.filter(|it| now.since(it.received_at) <= MAX_STORE_HEARTBEAT_AGE);
+            let misses_node = store.is_some_and(|store| store.unreachable.contains(&node));
+            let disk_delay = recent.map(|store| store.disk_delay);
+            PeerReport { id, disk_delay, misses_node: misses_node.then(|| missed_by(id)) }
+        };
+        let peers = || {
+            let running = peers_of(image, node).into_iter().filter(|peer| peer.is_active());
+            running.map(|peer| report_of(peer.id)).collect()
+        };
+
+        let (disk_delay, metadata_pause) = (own.disk_delay, now.since(since));
+        let symptoms = Symptoms { disk_delay, metadata_pause, missed_by: missed_by(node) };
+        let sickness = symptoms.judge(peers);
+        let own = self.0.entry(node).or_default();
+        (own.sickness, own.applied) = (sickness, (applied, since));
+    }
+
+    /// Whether the node should lead only if no other replica can.
+    pub(crate) fn is_sick(&self, node: NodeId) -> bool {
+        self.get(node).is_some_and(|store| store.sickness.is_some())
     }
 
     /// Compares a clock with the median of the nodes' clocks. A controller often shares its clock
@@ -153,16 +194,20 @@ impl ReportedStores {
 
     /// The running nodes that are sick, by their own reports or by those of their leaders.
     pub(crate) fn sick_nodes(&self, image: &MetadataImage) -> Vec<(NodeId, Sickness)> {
-        let is_running = |node| image.broker(node).is_some_and(|broker| broker.is_active());
         let mut sick = Vec::new();
-        for (&node, store) in self.0.iter().filter(|(node, _)| is_running(**node)) {
+        for (&node, store) in self.0.iter().filter(|(node, _)| is_running(image, **node)) {
             let error = store.clock_error.as_ref().filter(|(error, _)| !error.is_preliminary);
             let ahead_ms = error.map_or(0, |(_, ahead_ms)| *ahead_ms);
             if ahead_ms.unsigned_abs() > ClockError::TOLERANCE_MS {
                 sick.push((node, Sickness::WrongClock { ahead_ms }));
             }
-            sick.extend(store.stall.map(|stall| (node, stall)));
-            let followers = store.stalled_followers.iter().filter(|id| is_running(**id));
+            sick.extend(store.sickness.map(|sickness| (node, sickness)));
+
+            // A sick leader takes its own fault for that of its followers.
+            let is_to_blame = |id: &&NodeId| {
+                store.sickness.is_none() && is_running(image, **id) && !self.is_sick(**id)
+            };
+            let followers = store.stalled_followers.iter().filter(is_to_blame);
             sick.extend(followers.map(|id| (*id, Sickness::StalledFollower)));
         }
         sick.sort_unstable();

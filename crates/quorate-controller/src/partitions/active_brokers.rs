@@ -8,6 +8,7 @@ use quorate_types::{DirectoryId, MonoTime, NodeId};
 
 use crate::ManagerState;
 use crate::context::{ControllerContext, ManagerProposal};
+use crate::heartbeat::Sickness;
 
 /// The brokers that are active: registered, unfenced, not shutting down and not leaving
 /// the ISRs.
@@ -57,8 +58,31 @@ impl<'a> ActiveBrokers<'a> {
             .then_some(registered)
     }
 
-    /// Whether the replica on `broker` can lead: the broker is active and the directory is online.
+    /// Whether the replica on `broker` can lead: the broker is active, the directory is online, and
+    /// the replica is not [passed over](Self::is_passed_over).
     pub fn can_lead(self, partition: &Partition, broker: NodeId) -> bool {
+        self.has_online_replica(partition, broker) && !self.is_passed_over(partition, broker)
+    }
+
+    /// Whether no follower could join this node as a leader, and a healthy member of the ELR runs.
+    /// That member is a witness of all committed entries, so an election can do without the node.
+    #[inline]
+    pub fn is_passed_over(self, partition: &Partition, broker: NodeId) -> bool {
+        if partition.elr.is_empty() || partition.isr.iter().any(|member| *member != broker) {
+            return false;
+        }
+
+        // Followers can join a leader that is only slow, and then take over from it.
+        let disks = &self.managers.disks;
+        let sickness = disks.stores.get(broker).and_then(|store| store.sickness);
+        let is_witness =
+            |node| self.has_online_replica(partition, node) && !disks.stores.is_sick(node);
+        sickness.is_some_and(|sickness| {
+            !matches!(sickness, Sickness::SlowDisk { .. }) || disks.is_hung(broker, self.now)
+        }) && partition.elr.iter().copied().any(is_witness)
+    }
+
+    fn has_online_replica(self, partition: &Partition, broker: NodeId) -> bool {
         let Some(directory) = partition.directory(broker) else {
             return false;
         };
@@ -82,13 +106,13 @@ impl<'a> ActiveBrokers<'a> {
     }
 
     /// Whether the broker should lead only if no other replica can: it is draining or demoted, its
-    /// storage is out of space or hangs, or it has lately failed to serve a store's partition.
+    /// storage is out of space or hangs, or it is a sick node of a store.
     pub fn is_marked(self, broker: NodeId) -> bool {
         let look_up = || {
             self.image.broker_mark(broker).is_some()
                 || self.image.is_out_of_space(broker)
                 || self.managers.disks.is_hung(broker, self.now)
-                || self.managers.disks.stores.get(broker).is_some_and(|it| it.stall.is_some())
+                || self.managers.disks.stores.is_sick(broker)
         };
         let Some(BrokerCache { marks, .. }) = self.cache else {
             return look_up();

@@ -9,7 +9,8 @@ use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{NodeId, TopicId};
 
 use super::ReplicationControlManager;
-use super::change_builder::unchanged_record;
+use super::change_builder::{PartitionChangeBuilder, unchanged_record};
+use super::leader_and_isr::PartitionChangeCache;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::partitions::active_brokers::ActiveBrokers;
 use crate::partitions::push_partition_change;
@@ -52,37 +53,43 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         push_partition_change(proposal, record)
     }
 
-    /// Moves the leaderships of a broker's replicas that are out of space to members of their ISRs
-    /// that have room, as many as this step allows. Their writes fail meanwhile, so this also
-    /// happens during a pause or a reassignment.
-    pub(crate) fn hand_over_leaders_without_space(
+    /// Moves the leaderships of a sick node, and those of replicas that are out of space, as many
+    /// as this step allows. Their writes fail meanwhile, so this also happens during a pause or a
+    /// reassignment.
+    pub(crate) fn hand_over_leaders(
         &self,
         proposal: &mut Proposal<'_, C>,
         broker: NodeId,
     ) -> Result<(), EarlyReturn> {
-        if !proposal.image().is_out_of_space(broker) {
+        let is_sick = proposal.managers().disks.stores.is_sick(broker);
+        if !is_sick && !proposal.image().is_out_of_space(broker) {
             return Ok(());
         }
 
         let image = proposal.image().clone();
-        let led = image.topics().leaders_on(broker);
-        for (id, partition) in led.filter(|(_, led)| image.is_replica_out_of_space(led, broker)) {
+        let must_move = |led: &Partition| is_sick || image.is_replica_out_of_space(led, broker);
+        let mut cache = PartitionChangeCache::default();
+        for (id, partition) in image.topics().leaders_on(broker).filter(|(_, led)| must_move(led)) {
             if proposal.is_budget_spent() {
                 break;
             }
+
             let active = ActiveBrokers::from_proposal(proposal);
-            let record = partition
-                .replicas
-                .iter()
-                .find_map(|to| election_record(active, id, &partition, *to));
-            push_partition_change(proposal, record)?;
+            if active.is_passed_over(&partition, broker) {
+                // The ordinary election follows, as if the node had been fenced.
+                let mut change = PartitionChangeBuilder::new(id, &partition);
+                change.remove_from_isr(broker);
+                self.push_change(proposal, &mut cache, id.topic, &mut change)?;
+            } else {
+                let record = succession_record(active, id, &partition, &partition.replicas);
+                push_partition_change(proposal, record)?;
+            }
         }
         Ok(())
     }
 }
 
-/// Moves a leadership that a store's node has offered, if another replica has all committed entries
-/// and can store more. The old leader stays in the ISR or joins the ELR, so it remains electable.
+/// Moves a leadership that a store's node has offered.
 pub(crate) fn hand_over<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     leader: NodeId,
@@ -91,39 +98,36 @@ pub(crate) fn hand_over<C: ControllerContext>(
     let id = PartitionId::new(TopicId(request.topic_id), request.index);
     let partition = proposal.image().topics().partition(id).filter(|partition| {
         (partition.leader, partition.leader_epoch.0) == (Some(leader), request.leader_epoch)
-            && partition.leader_recovery == LeaderRecovery::Recovered
     });
     let Some(partition) = partition else {
         return Ok(false);
     };
 
-    // A log that has been through a crash may win only a comparison of the logs.
+    let named = Vec::from_iter(request.successors.iter().copied().map(NodeId));
+    let successors = if named.is_empty() { &partition.replicas[..] } else { &named };
     let active = ActiveBrokers::from_proposal(proposal);
-    let disks = &proposal.managers().disks;
-    let is_intact = |node| disks.stores.get(node).is_some_and(|store| store.is_intact);
-    let successors = partition.replicas.iter().copied().filter(|&node| {
-        node != leader
-            && (partition.is_in_isr(node) || (partition.is_in_elr(node) && is_intact(node)))
-            && active.can_lead(&partition, node)
-            && !active.image.is_replica_out_of_space(&partition, node)
-            && !disks.is_hung(node, proposal.now())
-    });
-    let successor =
-        successors.min_by_key(|&node| (!partition.is_in_isr(node), active.is_marked(node)));
-
-    let record = successor.map(|successor| {
-        let mut record = PartitionChangeRecord { leader: successor.0, ..unchanged_record(id) };
-        if !partition.is_in_isr(successor) {
-            let complete = partition.elr.iter().chain(&partition.isr);
-            let mut elr =
-                Vec::from_iter(complete.map(|node| node.0).filter(|id| *id != successor.0));
-            elr.sort_unstable();
-            record.isr = Some(vec![successor.0]);
-            record.eligible_leader_replicas = Some(elr);
-        }
-        record
-    });
+    let record = succession_record(active, id, &partition, successors);
     push_partition_change(proposal, record)
+}
+
+/// Elects the first of the successors that has all committed records and can store more.
+fn succession_record(
+    active: ActiveBrokers<'_>,
+    id: PartitionId,
+    partition: &Partition,
+    successors: &[NodeId],
+) -> Option<PartitionChangeRecord> {
+    let disks = &active.managers.disks;
+    let able = successors.iter().copied().filter(|&node| {
+        Some(node) != partition.leader
+            && partition.is_in_isr(node)
+            && active.can_lead(partition, node)
+            && !active.image.is_replica_out_of_space(partition, node)
+            && !disks.is_hung(node, active.now)
+            && !disks.stores.is_sick(node)
+    });
+    let successor = able.min_by_key(|&node| active.is_marked(node))?;
+    Some(PartitionChangeRecord { leader: successor.0, ..unchanged_record(id) })
 }
 
 fn election_record(

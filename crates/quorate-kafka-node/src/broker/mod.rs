@@ -391,6 +391,7 @@ impl Node for BrokerNode {
     fn drive(&mut self, now: Now) {
         self.observer.tick(now);
         self.broker.set_wall_time(now.mono, now.wall);
+        self.broker.set_metadata_delay(self.quorum().disk_delay(now.mono));
         self.broker.set_catching_up(self.quorum().is_catching_up(now.mono));
         if self.broker.deadline().is_some_and(|deadline| deadline <= now.mono) {
             self.broker.handle(now.mono, BrokerInput::Tick);

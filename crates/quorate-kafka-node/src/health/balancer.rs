@@ -164,17 +164,20 @@ fn state_problem(node: NodeId, id: PartitionId, problem: StateProblem) -> Proble
 
 fn sick_node_problem(id: NodeId, sickness: Sickness) -> Problem {
     let summary = match sickness {
-        Sickness::UnansweredLeader => format!(
-            "The followers of broker {id} have not answered it, so it hands its partitions over; \
-             check that the other nodes reach its port for peers, and then their disks"
+        Sickness::SlowDisk { delay } => format!(
+            "A disk operation of broker {id} takes {} s, and most of its peers need less than an eighth \
+             of that, so it leads only if no other node can; check the disks of its data and its metadata",
+            delay.as_secs()
         ),
-        Sickness::SlowLeader => format!(
-            "The syncs of broker {id} take far longer than those of its followers, so it hands its \
-             partitions over; check its disks"
+        Sickness::Unreachable { from, count } => format!(
+            "Broker {id} is unreachable for {}, such as broker {from}, so it leads only if no other node \
+             can; check the path to its port for peers, and the error in the log of broker {from}",
+            super::format_count(count, "peer", "peers")
         ),
-        Sickness::FailedState => format!(
-            "Broker {id} has handed a partition over, because its state has failed only there; the \
-             node's log has the error"
+        Sickness::StaleMetadata { pause } => format!(
+            "Broker {id} has applied no metadata for {} s, so it leads only if no other node can; check \
+             its log and its disks, or restart it",
+            pause.as_secs()
         ),
         Sickness::WrongClock { ahead_ms } => {
             let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };

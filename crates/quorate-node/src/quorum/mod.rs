@@ -467,6 +467,11 @@ impl Quorum {
         self.readiness.live_high_watermark(&self.local, now).and(self.local.raft.leader())
     }
 
+    /// How long the running write of the log has taken so far, if it is slow.
+    pub fn disk_delay(&self, now: MonoTime) -> Duration {
+        self.sync_timer.slow_round_age(now)
+    }
+
     /// Whether any records that this node lacks are on their way, or wait for their commit: a
     /// response is arriving, or the leader responds.
     pub fn is_catching_up(&self, now: MonoTime) -> bool {

@@ -5,7 +5,8 @@ use quorate_types::{Offset, Uuid};
 use super::Extension;
 use crate::codec::{Fields, Message, UnknownTags};
 
-/// The state of a store's node, in each of its BrokerHeartbeat requests.
+/// The state of a store's node, in each of its BrokerHeartbeat requests. Nodes of 0.3 also send the
+/// tags 2, 3, 4 and 7.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct StoreReport {
@@ -13,30 +14,18 @@ pub struct StoreReport {
     pub generations: Vec<DirectoryGeneration>,
     /// The first few replicas with a damaged entry that no running replica can supply.
     pub damaged: Vec<DamagedEntry>,
-    /// The partitions that another replica should lead, because this node cannot serve them.
+    /// The partitions that another replica should lead, because their states are further there.
     #[field(tag = 0)]
     pub hand_overs: Vec<HandOver>,
     /// The running followers that are outside an ISR of this node, because they have held it up.
     #[field(tag = 1)]
     pub stalled_followers: Vec<i32>,
-    /// Whether this node has lately led a partition whose followers have not answered.
-    #[field(tag = 2)]
-    pub is_unanswered: bool,
-    /// Whether this node has lately led a partition that only its own syncs have held up.
-    #[field(tag = 3)]
-    pub is_slow: bool,
-    /// Whether none of its logs has been through a crash since it was last in sync.
-    #[field(tag = 4)]
-    pub is_intact: bool,
     /// The node's clock, in milliseconds since 1970, or 0 if it has not been read yet.
     #[field(tag = 5)]
     pub clock_ms: i64,
     /// The first few replicas whose states have a problem.
     #[field(tag = 6)]
     pub states: Vec<StateReport>,
-    /// Whether this node has lately led a partition whose state has failed only here.
-    #[field(tag = 7)]
-    pub has_failed_state: bool,
     /// Whether nothing shows that the metadata log continues the one in which this node has known
     /// its replicas. The controller then pauses the trimming.
     #[field(tag = 8)]
@@ -47,6 +36,12 @@ pub struct StoreReport {
     /// The topics of the first few quarantined replicas, if those topics still exist.
     #[field(tag = 10)]
     pub quarantined: Vec<Uuid>,
+    /// How long the node's last sync has taken, or its oldest unfinished disk operation so far.
+    #[field(tag = 11)]
+    pub disk_delay_ms: i64,
+    /// The running peers to which this node has been unable to connect for two seconds.
+    #[field(tag = 12)]
+    pub unreachable: Vec<i32>,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }
@@ -101,6 +96,9 @@ pub struct HandOver {
     pub index: i32,
     /// The epoch in which the node leads.
     pub leader_epoch: i32,
+    /// The followers that may take over, the best one first. An empty list allows all.
+    #[field(tag = 0)]
+    pub successors: Vec<i32>,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

@@ -1,7 +1,7 @@
 //! The operator marks brokers and changes the balancer's settings, so that leaders and shards move
 //! during the faults.
 
-use quorate_controller::RepairStatus;
+use quorate_controller::{BalancerStatus, RepairStatus};
 use quorate_metadata::ConfigKind;
 use quorate_metadata::balancing::{BALANCER_CONFIG_PREFIX, BrokerMark, MARK_CONFIG};
 use quorate_node::io::Node;
@@ -29,13 +29,18 @@ pub(super) fn has_marks(seed: u64) -> bool {
 impl Simulation<KafkaCluster> {
     /// What the active controller tells the operator about its repair of replicas.
     pub(crate) fn repair_status(&self) -> RepairStatus {
+        self.balancer_status().repair
+    }
+
+    /// The same about all that it knows of the brokers.
+    pub(crate) fn balancer_status(&self) -> BalancerStatus {
         let status = self.active_controller().and_then(|id| match &self.machines[&id].process {
             Some(KafkaProcess::Controller(node)) => {
                 node.metrics(self.clock(id), Default::default())?.controller?.balancer
             }
             _ => None,
         });
-        status.unwrap_or_default().repair
+        status.unwrap_or_default()
     }
 
     /// Demotes or restores a random broker. None is drained, because the clients need all of them

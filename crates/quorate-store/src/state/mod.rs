@@ -17,7 +17,8 @@
 //! 5. **A follower whose state has failed or keeps lagging copies newer checkpoints,** so that it
 //!    can still trim.
 //! 6. **An error or a panic drops the state, and never skips a command.** The replica restores the
-//!    state again after a pause. A leader hands over if an in-sync follower has applied more.
+//!    state again after a pause. A leader whose state has failed, lags or is being restored hands
+//!    over to the furthest in-sync follower that keeps up and has applied more.
 //! 7. **The user's code runs only in [tasks](crate::tasks).** Restores take turns, leaders first.
 
 mod checkpoints;

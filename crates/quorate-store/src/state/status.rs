@@ -106,7 +106,8 @@ impl Status {
         !self.is_stuck() && (self.applied.is_some() || self.lag_time < MAX_RESTORE_WAIT)
     }
 
-    /// A running state elsewhere is better than this failed one if it has applied more than this.
+    /// A running state elsewhere is better than this unavailable one if it has applied more than
+    /// this.
     pub(crate) fn reached(&self) -> Option<Offset> {
         // Without a pending command, a read or a checkpoint has failed, and no state is further.
         let end = if self.has_error { self.failed_at } else { self.applied };

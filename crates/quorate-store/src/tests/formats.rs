@@ -10,6 +10,13 @@ use quorate_storage::vfs::OpenMode;
 
 use super::*;
 
+/// The files of node A, without the probe of its disk, which nothing reads.
+fn stored_files(cluster: &mut Cluster) -> Vec<(std::path::PathBuf, Vec<u8>)> {
+    let mut files = cluster.node(A).files.files();
+    files.retain(|(path, _)| !path.ends_with(".probe"));
+    files
+}
+
 const FORMAT_1: &str = include_str!("format-1.txt");
 const WATERMARKS_1: &str = include_str!("watermarks-1.txt");
 
@@ -48,7 +55,7 @@ fn current_format() -> String {
     cluster.read(A, Freshness::Latest, 1);
 
     let mut text = String::new();
-    for (path, bytes) in cluster.node(A).files.files() {
+    for (path, bytes) in stored_files(&mut cluster) {
         // The copy of a header has no format of its own.
         if !is_watermarks(&path) && path.extension() != Some("header".as_ref()) {
             line(&mut text, path.display(), &bytes);
@@ -74,12 +81,12 @@ fn current_watermarks() -> String {
         cluster.commit(A, id(1, sequence), data);
     }
     cluster.advance(300);
-    let (path, bytes) = cluster.node(A).files.files().remove(0);
+    let (path, bytes) = stored_files(&mut cluster).remove(0);
     let segment = cluster.node(A).files.open(&path, OpenMode::Write).unwrap();
     segment.truncate(bytes.len() as u64 - 67 + 3).unwrap();
 
     let mut text = String::new();
-    for (path, bytes) in cluster.node(A).files.files() {
+    for (path, bytes) in stored_files(&mut cluster) {
         line(&mut text, path.display(), &bytes);
     }
     cluster.history.clear();

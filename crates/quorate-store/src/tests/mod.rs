@@ -395,6 +395,7 @@ impl Cluster {
                     self.sent_count += 1;
                     self.messages.push((id, to, message));
                 }
+                StoreOutput::Connect(_) => {}
                 StoreOutput::Run(job) => node.jobs.push_back(job),
             }
         }

@@ -23,7 +23,7 @@ impl Cluster {
                     assert_eq!(self.responses.insert(request, result), None);
                 }
                 StoreOutput::Run(job) => jobs.push(job),
-                StoreOutput::Send { .. } => {}
+                StoreOutput::Send { .. } | StoreOutput::Connect(_) => {}
             }
         }
         jobs

@@ -189,8 +189,8 @@ fn a_new_leader_serves_no_read_before_it_knows_the_earlier_commits() {
 fn reads_write_nothing_and_share_a_confirmation() {
     let mut cluster = Cluster::new(&[A, B, C]);
     assert_eq!(cluster.latest(A), NOTHING);
-    let has_only_watermarks = |node: &TestNode| node.files.files().len() == 2;
-    assert!(cluster.nodes.values().all(has_only_watermarks));
+    let has_only_watermarks_and_probe = |node: &TestNode| node.files.files().len() == 3;
+    assert!(cluster.nodes.values().all(has_only_watermarks_and_probe));
 
     cluster.commit(A, id(1, 1), "x");
     cluster.advance(100);
@@ -370,9 +370,9 @@ fn only_a_follower_outside_the_isr_repeats_its_fetch() {
     cluster.advance(5000);
     assert_eq!(cluster.sent_count, sent);
 
-    // Only the scrub has a timer, which is due once a second.
+    // Only the scrub and the pulse have timers, which are due at most twice a second.
     cluster.advance(1000 - cluster.now.0 / 1000 % 1000 + 100);
-    let soon = cluster.now + Duration::from_millis(500);
+    let soon = cluster.now + Duration::from_millis(300);
     assert!(cluster.nodes.values().all(|node| node.core.deadline() > Some(soon)));
 
     // The leader has not heard yet that this follower has left.

@@ -103,6 +103,13 @@ pub(crate) struct Watermarks {
 }
 
 impl Watermarks {
+    /// Writes and syncs a byte that nothing reads, only to time the disk. All releases ignore a
+    /// file whose name begins with a dot.
+    pub(crate) fn probe_disk(&self) -> io::Result<()> {
+        let file = self.vfs.open(&self.directory.path().join(".probe"), OpenMode::Write)?;
+        file.write_at(0, &[0]).and_then(|()| file.sync())
+    }
+
     /// Reads the watermarks of the `assigned` replicas, and applies rule 4.
     pub(crate) fn open(
         vfs: Arc<dyn Vfs>,

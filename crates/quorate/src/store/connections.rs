@@ -4,7 +4,7 @@
 //! node has no authorizer. A fetch can commit entries, and a response can remove them. The check is
 //! repeated every second, so a deleted ACL ends the connection.
 //!
-//! Each side sends a frame at least every second, and closes after five silent seconds. Fetches
+//! Each side sends a frame at least every second, and closes after three silent seconds. Fetches
 //! wait without a timeout, so a half-open connection would otherwise stop a partition for ever.
 
 use std::collections::VecDeque;
@@ -34,7 +34,7 @@ use super::event_loop::Event;
 use crate::BrokerHandle;
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_SILENCE: Duration = Duration::from_secs(5);
+const MAX_SILENCE: Duration = Duration::from_secs(3);
 
 /// A stranger can hold only this much: so many connections, each with a frame of this size, for
 /// [`MAX_SILENCE`]. A further connection replaces the oldest one.

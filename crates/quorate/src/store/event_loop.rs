@@ -1,6 +1,6 @@
 //! The thread of a store. It owns the core and the connections, and hands the jobs to a pool.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::task::{Wake, Waker};
@@ -107,8 +107,10 @@ struct EventLoop {
     replicas: HostedReplicas,
     connections: Arc<Connections>,
     open: BTreeMap<Peer, Connection>,
-    /// The leaders to which a connection is open or being opened, each with its last error.
-    leaders: BTreeMap<NodeId, String>,
+    /// The leaders to which a connection is open or being opened.
+    leaders: BTreeSet<NodeId>,
+    /// The last error of each leader to which no connection is open.
+    errors: BTreeMap<NodeId, String>,
     waiters: BTreeMap<u64, Waiter>,
     /// The runtime that has started the node. The user's code runs in its context, because a task
     /// on the store's own runtime would share one thread with the commits of all topics.
@@ -126,7 +128,8 @@ impl EventLoop {
             replicas,
             connections,
             open: BTreeMap::new(),
-            leaders: BTreeMap::new(),
+            leaders: BTreeSet::new(),
+            errors: BTreeMap::new(),
             waiters: BTreeMap::new(),
             user_runtime,
         }
@@ -201,7 +204,7 @@ impl EventLoop {
             Event::Opened(peer, connection) => {
                 self.open.insert(peer, connection);
                 if let Peer::Leader(leader) = peer {
-                    self.leaders.insert(leader, String::new());
+                    self.errors.remove(&leader);
                     self.node.on_connected(leader);
                 }
             }
@@ -225,18 +228,26 @@ impl EventLoop {
     fn on_leader_gone(&mut self, leader: NodeId, error: &io::Error) {
         self.open.remove(&Peer::Leader(leader));
         self.node.on_disconnected(leader);
-        let last_error = self.leaders.remove(&leader);
-        if self.replicas.followers_of(leader).is_empty() {
-            return;
-        }
+        self.leaders.remove(&leader);
 
+        // A peer that stops closes its connections, which is no fault.
+        let image = self.connections.broker.metadata().image;
+        let is_needed = !self.replicas.followers_of(leader).is_empty();
+        let is_running = image.broker(leader).is_some_and(|broker| broker.is_active());
         let error = error.to_string();
-        if last_error.as_ref() != Some(&error) {
-            let node = self.connections.broker.id();
+        if (is_needed || is_running) && self.errors.insert(leader, error.clone()) != Some(error) {
+            let (node, error) = (self.connections.broker.id(), &self.errors[&leader]);
             tracing::warn!("broker {node} cannot fetch from broker {leader}: {error}");
         }
-        self.leaders.insert(leader, error);
-        tokio::spawn(self.connections.clone().follow(leader, RECONNECT_DELAY));
+        if is_needed {
+            self.connect(leader, RECONNECT_DELAY);
+        }
+    }
+
+    fn connect(&mut self, leader: NodeId, delay: Duration) {
+        if self.leaders.insert(leader) {
+            tokio::spawn(self.connections.clone().follow(leader, delay));
+        }
     }
 
     fn execute(&mut self, output: StoreOutput) {
@@ -253,12 +264,10 @@ impl EventLoop {
                         self.close(to, error);
                     }
                 }
-                (None, Peer::Leader(leader)) if !self.leaders.contains_key(&leader) => {
-                    self.leaders.insert(leader, String::new());
-                    tokio::spawn(self.connections.clone().follow(leader, Duration::ZERO));
-                }
+                (None, Peer::Leader(leader)) => self.connect(leader, Duration::ZERO),
                 (None, _) => {}
             },
+            StoreOutput::Connect(peer) => self.connect(peer, Duration::ZERO),
             StoreOutput::Run(job) => {
                 let connections = self.connections.clone();
                 let user_runtime = self.user_runtime.clone();

@@ -13,7 +13,6 @@ use quorate_types::{ErrorCode, LeaderEpoch, PartitionEpoch};
 use super::*;
 use crate::isr::{CommittedIsr, IsrChange};
 use crate::replicas::partition_isr::StateReadiness;
-use crate::replicas::stalls::Stall;
 use crate::testing::{WakeCounter, partition_id};
 
 /// Broker 1, which leads a partition with replicas on brokers 1, 2 and 3.
@@ -706,9 +705,9 @@ impl Leader {
         leader
     }
 
-    /// Returns the first stall within so many milliseconds. Only broker 2 confirms a check.
-    fn find_stall(&mut self, millis: u64, check: u64) -> Option<Stall> {
-        (0..=millis / 100).find_map(|step| {
+    /// Returns whether followers stall within so many milliseconds. Only broker 2 confirms a check.
+    fn find_stall(&mut self, millis: u64, check: u64) -> bool {
+        (0..=millis / 100).any(|step| {
             self.now = self.now + Duration::from_millis(100 * step.min(1));
             let echo_of = |id| if id == NodeId(2) { check } else { 0 };
             let stall =
@@ -720,26 +719,30 @@ impl Leader {
 }
 
 #[test]
-fn a_stall_is_blamed_only_on_a_replica_that_is_alone_in_it() {
-    let cases: [(&[i32], _, &[i32], _, _); 8] = [
-        (&[1, 2, 3], "2", &[1, 2], Some(Stall::Followers), vec![1, 2]),
-        (&[1, 2, 3], "1", &[1, 3], Some(Stall::Followers), vec![1, 3]),
-        (&[1, 2, 3], "3", &[1, 2], None, vec![]),
-        (&[1, 2, 3], "2", &[], None, vec![]),
-        (&[1, 2, 3], "2", &[2], Some(Stall::Leader), vec![]),
-        (&[1, 2, 3], "1", &[1], Some(Stall::Unanswered), vec![]),
-        (&[1, 2], "1", &[1], Some(Stall::Unanswered), vec![]),
-        (&[1], "2", &[1], Some(Stall::Unanswered), vec![]),
+fn late_followers_are_removed_only_if_the_leader_has_synced_and_the_minimum_remains() {
+    let cases: [(&[i32], _, &[i32], _); 8] = [
+        (&[1, 2, 3], "2", &[1, 2], vec![1, 2]),
+        (&[1, 2, 3], "1", &[1, 3], vec![1, 3]),
+        (&[1, 2], "1", &[1], vec![1]),
+        (&[1, 2, 3], "2", &[1], vec![]),
+        (&[1, 2, 3], "3", &[1, 2], vec![]),
+        (&[1, 2, 3], "2", &[], vec![]),
+        (&[1, 2, 3], "1", &[2], vec![]),
+        (&[1], "2", &[1], vec![]),
     ];
-    for (isr, min_isr, answered, stall, proposed) in cases {
+    for (isr, min_isr, answered, proposed) in cases {
         let mut leader = Leader::waiting(isr, min_isr);
         leader.append(2);
         for &id in answered {
             if id == 1 { leader.isr.on_synced(Offset(2)) } else { leader.fetch(id, 2) }
         }
-        assert_eq!(leader.find_stall(900, 0), None);
+        assert!(!leader.find_stall(900, 0));
         let found = (leader.find_stall(12_000, 0), leader.take_proposed());
-        assert_eq!(found, (stall, proposed), "{isr:?} of {min_isr}, {answered:?} answer");
+        assert_eq!(
+            found,
+            (!proposed.is_empty(), proposed),
+            "{isr:?} of {min_isr}, {answered:?} answer"
+        );
     }
 }
 
@@ -747,8 +750,8 @@ fn a_stall_is_blamed_only_on_a_replica_that_is_alone_in_it() {
 fn a_follower_with_the_whole_log_is_removed_if_it_alone_confirms_no_read() {
     let mut leader = Leader::waiting(&[1, 2, 3], "2");
     [2, 3].into_iter().for_each(|id| leader.fetch(id, 1));
-    assert_eq!(leader.find_stall(5000, 0), None);
-    assert_eq!(leader.find_stall(1000, 1), Some(Stall::Followers));
+    assert!(!leader.find_stall(5000, 0));
+    assert!(leader.find_stall(1000, 1));
     assert_eq!(leader.take_proposed(), [1, 2]);
 }
 
@@ -772,7 +775,7 @@ fn a_stalled_follower_holds_up_nothing_during_its_pause_unless_it_is_needed() {
         pauses.push(leader.now.since(paused_at).as_secs());
         leader.respond(Ok(committed(2 * end as i32, &[1, 2, 3])));
 
-        assert_eq!(leader.find_stall(1000, 1), Some(Stall::Followers));
+        assert!(leader.find_stall(1000, 1));
         assert_eq!(leader.take_proposed(), [1, 2]);
         leader.respond(Ok(committed(2 * end as i32 + 1, &[1, 2])));
     }
@@ -789,24 +792,34 @@ fn a_stalled_follower_holds_up_nothing_during_its_pause_unless_it_is_needed() {
 }
 
 #[test]
-fn a_cold_follower_joins_only_if_it_is_needed_and_an_incomplete_one_never() {
+fn a_follower_joins_however_far_its_state_lags_but_never_without_its_checkpoint() {
     for (isr, readiness, proposed) in [
         (&[1, 2][..], StateReadiness::Ready, &[1, 2, 3][..]),
-        (&[1, 2], StateReadiness::Cold, &[]),
-        (&[1], StateReadiness::Cold, &[1, 3]),
+        (&[1, 2], StateReadiness::Cold, &[1, 2, 3]),
         (&[1], StateReadiness::Incomplete, &[]),
     ] {
         let mut leader = Leader::waiting(isr, "2");
-        leader.isr.update(|isr| isr.set_readiness(NodeId(3), readiness));
+        leader.isr.update(|isr| isr.set_state(NodeId(3), readiness, None));
         leader.fetch(3, 1);
         assert_eq!(leader.take_proposed(), proposed, "{readiness:?} beside {isr:?}");
     }
+}
 
-    let mut leader = Leader::waiting(&[1, 2], "2");
-    leader.isr.update(|isr| isr.set_readiness(NodeId(3), StateReadiness::Cold));
-    leader.fetch(3, 1);
-    leader.append(2);
-    leader.isr.on_synced(Offset(2));
-    leader.fetch(2, 2);
-    assert_eq!(leader.high_watermark(), 2);
+#[test]
+fn the_successors_are_the_members_that_keep_up_and_have_applied_more_the_furthest_first() {
+    use StateReadiness::{Cold, Ready};
+    for (isr, states, expected) in [
+        (&[1, 2, 3][..], [(Ready, Some(6)), (Ready, Some(7))], &[3, 2][..]),
+        (&[1, 2], [(Ready, Some(6)), (Ready, Some(7))], &[2]),
+        (&[1, 2, 3], [(Ready, Some(5)), (Ready, Some(6))], &[3]),
+        (&[1, 2, 3], [(Ready, None), (Cold, Some(7))], &[]),
+    ] {
+        let successors = Leader::waiting(isr, "2").isr.update(|isr| {
+            for (id, (readiness, applied)) in [2, 3].into_iter().zip(states) {
+                isr.set_state(NodeId(id), readiness, applied.map(Offset));
+            }
+            isr.successors(Some(Offset(5)))
+        });
+        assert_eq!(Vec::from_iter(successors.iter().map(|id| id.0)), expected, "{states:?}");
+    }
 }

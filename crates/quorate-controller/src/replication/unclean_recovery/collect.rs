@@ -165,6 +165,10 @@ pub(in crate::replication) fn is_returning(
 
 fn replica_status(active: ActiveBrokers<'_>, partition: &Partition, id: NodeId) -> ReplicaPresence {
     if active.get(id).is_some() {
+        if active.is_passed_over(partition, id) {
+            return ReplicaPresence::Starting;
+        }
+
         // A placeholder is no directory, so it cannot be offline.
         let is_online = partition.is_presumed_empty(id) || active.can_lead(partition, id);
         return if is_online { ReplicaPresence::Available } else { ReplicaPresence::Offline };

@@ -65,7 +65,7 @@ pub enum ReplicaPresence {
     Available,
     /// The broker is active, but the replica's directory is offline.
     Offline,
-    /// The broker runs and stays fenced, because it is starting or sick.
+    /// The broker runs but cannot lead, because it is starting or sick.
     Starting,
     /// The broker has asked to be unfenced.
     Unfencing,

@@ -21,8 +21,8 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 const RETRANSMISSION_DELAY: Duration = Duration::from_millis(100);
 const PING_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a connection may be silent. Production allows five seconds, which few faults last.
-const SILENCE_LIMITS_MS: [u64; 4] = [100, 300, 1000, 5000];
+/// How long a connection may be silent. Production allows three seconds, which few faults last.
+const SILENCE_LIMITS_MS: [u64; 4] = [100, 300, 1000, 3000];
 
 /// The longest time that a frame of a copy waits for its turn.
 const MAX_COPY_DELAY: Duration = Duration::from_millis(10);
@@ -137,7 +137,7 @@ impl DataSimulation<Store> {
         !is_blocked && !is_cut && self.store.processes.contains_key(&leader)
     }
 
-    fn begin_to_connect(&mut self, follower: NodeId, leader: NodeId, delay: Duration) {
+    pub(super) fn begin_to_connect(&mut self, follower: NodeId, leader: NodeId, delay: Duration) {
         let attempt = self.store.next_number();
         if let Some(process) = self.store.processes.get_mut(&follower)
             && *process.attempts.entry(leader).or_insert(attempt) == attempt

@@ -19,7 +19,6 @@ use quorate_store::{
 use quorate_types::{LeaderEpoch, MonoTime, NodeId, Offset};
 
 use super::reads::SentRead;
-use super::sick_nodes::{SLOW_JOB_TIME, Sickness};
 use super::writes::SentWrite;
 use super::{Store, StoreEvent};
 use crate::data::brokers::WakeFlag;
@@ -186,12 +185,14 @@ impl DataSimulation<Store> {
                 self.send_frame(broker, to, message.encode(), is_copy);
                 Ok(())
             }
+            StoreOutput::Connect(peer) => {
+                self.begin_to_connect(broker, peer, Duration::ZERO);
+                Ok(())
+            }
             StoreOutput::Run(work) => {
                 let job = self.store.next_number();
                 let mut delay = self.job_delay(broker, work.is_sync() || work.is_of_state());
-                if self.store.sickness == Some(Sickness::SlowDisk(broker)) {
-                    delay += SLOW_JOB_TIME;
-                }
+                delay += self.store.sickness.map_or(Duration::ZERO, |it| it.job_delay(broker));
 
                 // The write of a job may be long before its sync, and a crash may come in between.
                 if let Some(id) = work.partition().filter(|_| work.is_sync())
