@@ -493,8 +493,10 @@ impl Broker {
         if let Some(shards) = &mut self.shards {
             shards.begin_leaving(now);
         }
-        self.replicas.on_shutdown_started();
-        self.lifecycle.handle(now, LifecycleInput::BeginControlledShutdown);
+        let deadline = now + self.lifecycle.config().controlled_shutdown_timeout / 2;
+        if self.replicas.on_shutdown_started(now, deadline) {
+            self.lifecycle.handle(now, LifecycleInput::BeginControlledShutdown);
+        }
     }
 
     /// Ticks all parts and passes their outputs on until there are none left.
@@ -644,6 +646,9 @@ impl Broker {
                     self.outputs.push_back(BrokerOutput::Warning(text));
                 }
                 ReplicasOutput::HeartbeatNeeded => self.lifecycle.schedule_request_immediately(now),
+                ReplicasOutput::ReadyToShutDown => {
+                    self.lifecycle.handle(now, LifecycleInput::BeginControlledShutdown);
+                }
                 ReplicasOutput::UnknownReplicas(replicas) => {
                     let warnings = unknown_replica_warnings(replicas).into_iter();
                     self.outputs.extend(warnings.map(BrokerOutput::Warning));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_broker::__private::store::{
-    ReplicaAccess, can_commit, do_logs_match, is_out_of_space, set_state,
+    ReplicaAccess, can_commit, do_logs_match, is_out_of_space, is_slowed, set_state,
 };
 use quorate_broker::replicas::{
     FetchedData, LogPosition, PartitionReplica, ReplicaFetchRequest, ReplicaFetchResponse,
@@ -38,6 +38,9 @@ const MAX_COPY_BYTES: usize = 10 << 20;
 
 /// How often a leader without requests looks at the replicas for which it waits.
 pub(crate) const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// While a successor catches up, the leader's own state idles this long after each batch.
+const SLOWED_BATCH_PAUSE: Duration = Duration::from_millis(500);
 
 const OFFER_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -72,6 +75,7 @@ pub(crate) struct Leader {
     /// With a state: the end of each follower's log, and when that has last changed.
     progress: BTreeMap<NodeId, (Offset, MonoTime)>,
     next_offer: MonoTime,
+    next_batch: MonoTime,
 }
 
 impl Leader {
@@ -90,6 +94,7 @@ impl Leader {
             has_state,
             progress: BTreeMap::new(),
             next_offer: MonoTime::ZERO,
+            next_batch: MonoTime::ZERO,
         }
     }
 
@@ -139,6 +144,13 @@ impl Leader {
     pub(crate) fn needed_by_copies(&self, now: MonoTime) -> Option<Offset> {
         let progressing = self.progress.values().filter(|(_, at)| now.since(*at) < MAX_SILENCE);
         progressing.map(|(end, _)| *end).min()
+    }
+
+    /// The leader's state has not applied the whole log yet.
+    pub(crate) fn on_state_busy(&mut self, now: MonoTime) {
+        if is_slowed(&self.isr) {
+            self.next_batch = now + SLOWED_BATCH_PAUSE;
+        }
     }
 
     /// Whether a leader whose state cannot serve is to offer the partition again now.
@@ -241,7 +253,7 @@ impl Leader {
         }
 
         let has_batch = replica.log().end() > self.isr.high_watermark().max(self.epoch_start);
-        if has_batch || round.is_backlogged {
+        if has_batch || round.is_backlogged || round.now < self.next_batch {
             return;
         }
         if replica.log().is_segment_full(Some(round.wall)) && !round.is_in_job() {

@@ -31,6 +31,7 @@ use super::known_topics::KnownTopics;
 use super::local_metadata::LocalMetadata;
 use super::log_reporter::LogReporter;
 use super::notifications::Notification;
+use super::planned_stop::PlannedStop;
 use super::replica_table::ReplicaTable;
 use super::storage_jobs::{CountedJob, Job};
 use super::store_link::{StoreLink, store_report};
@@ -80,6 +81,8 @@ pub(crate) enum ReplicasOutput {
     DiskProblem(String),
     /// The next heartbeat has news on which the controller should act at once.
     HeartbeatNeeded,
+    /// The successors of a stopping node with states are ready, or will not be.
+    ReadyToShutDown,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -121,6 +124,7 @@ pub struct LocalReplicas {
     /// When a store's node sends its next heartbeat at the latest.
     next_heartbeat: Option<MonoTime>,
     store_monitor: StoreMonitor,
+    planned_stop: Option<PlannedStop>,
     store_clock: AgreedClock,
     trim_lease: TrimLease,
     /// The time of the last tick.
@@ -147,6 +151,7 @@ impl LocalReplicas {
             isr_shrinks: IsrShrinkLog::default(),
             next_heartbeat: None,
             store_monitor: StoreMonitor::default(),
+            planned_stop: None,
             store_clock: AgreedClock::default(),
             trim_lease: TrimLease::default(),
             now: MonoTime::ZERO,
@@ -246,6 +251,7 @@ impl LocalReplicas {
             let metadata_end = Offset(error.map_or(0, |error| error.metadata_end));
             self.trim_lease.on_response(id, metadata_end.max(self.table.metadata().end), interval);
             self.share_trim_lease();
+            self.planned_stop.iter_mut().for_each(|stop| stop.last_response = now);
         }
     }
 
@@ -273,8 +279,22 @@ impl LocalReplicas {
         }
     }
 
-    pub(crate) fn on_shutdown_started(&mut self) {
-        self.table.is_shutting_down = true;
+    /// Returns whether the controlled shutdown may begin. Otherwise
+    /// [`ReplicasOutput::ReadyToShutDown`] follows, at `deadline` at the latest.
+    pub(crate) fn on_shutdown_started(&mut self, now: MonoTime, deadline: MonoTime) -> bool {
+        let is_first = !std::mem::replace(&mut self.table.is_shutting_down, true);
+        if is_first && self.table.metadata().config.has_states {
+            self.planned_stop = Some(PlannedStop::new(now, deadline));
+            self.advance_planned_stop(now);
+        }
+        self.planned_stop.is_none()
+    }
+
+    fn advance_planned_stop(&mut self, now: MonoTime) {
+        let (table, monitor) = (&self.table, &mut self.store_monitor);
+        if self.planned_stop.take_if(|stop| stop.advance(now, table, monitor)).is_some() {
+            self.table.outputs.push_back(ReplicasOutput::ReadyToShutDown);
+        }
     }
 
     pub(crate) fn set_last_recovery(&mut self, start: Offset) {
@@ -341,7 +361,8 @@ impl LocalReplicas {
         }
 
         self.handle_notifications();
-        if self.next_heartbeat.is_some_and(|at| at <= now) || self.store_monitor.take_news() {
+        self.advance_planned_stop(now);
+        if self.store_monitor.take_news() || self.next_heartbeat.is_some_and(|at| at <= now) {
             self.next_heartbeat = Some(now + HEARTBEAT_INTERVAL);
             self.table.outputs.push_back(ReplicasOutput::HeartbeatNeeded);
         }

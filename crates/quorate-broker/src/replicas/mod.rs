@@ -120,6 +120,7 @@ mod notifications;
 mod partition_isr;
 mod partition_replica;
 mod pending_changes;
+mod planned_stop;
 mod rebuilds;
 mod removals;
 mod replica_directory;

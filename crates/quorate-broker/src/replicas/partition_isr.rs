@@ -76,8 +76,8 @@ pub enum StateReadiness {
 ///     ISR keeps its minimum without it.
 /// 12. That follower neither joins nor holds up the high watermark during a pause, which doubles
 ///     with each stall, up to a minute. The pause has no effect while the leader lacks followers.
-/// 13. A follower whose state is not running yet, or lags, is paused in the same way. A follower
-///     that cannot build its state is paused even if the leader lacks followers.
+/// 13. A follower that cannot build its state is paused even if the leader lacks followers. A state
+///     that only lags delays no commit, and under full load it may never catch up.
 ///
 /// # Proposals
 /// | Proposal | Next | When |
@@ -141,6 +141,8 @@ pub struct PartitionIsr {
     synced_end: Option<Offset>,
     high_watermark: Offset,
     wait: Option<Wait>,
+    /// Whether the leader is to slow its commands, so that a successor's state can catch up.
+    pub(super) is_slowed: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -226,6 +228,7 @@ impl PartitionIsr {
             synced_end: None,
             high_watermark: Offset::ZERO,
             wait: None,
+            is_slowed: false,
         };
         isr.apply_metadata(partition, image, min_isr);
         isr
@@ -375,13 +378,8 @@ impl PartitionIsr {
         // Rules 12 and 13.
         let needs_follower =
             self.is_below_min_isr() || self.wait.is_some_and(|wait| wait.needs_other_followers());
-        let is_paused = match self.followers[index].readiness {
-            StateReadiness::Ready => {
-                now < self.followers[index].pause.retry_at() && !needs_follower
-            }
-            StateReadiness::Cold => !needs_follower,
-            StateReadiness::Incomplete => true,
-        };
+        let is_paused = self.followers[index].readiness == StateReadiness::Incomplete
+            || (now < self.followers[index].pause.retry_at() && !needs_follower);
         self.followers[index].is_keeping_up &= !is_paused;
 
         // Rules 4, 5 and 8.
@@ -652,6 +650,11 @@ impl PartitionIsr {
         let mut able = Vec::from_iter(ready.filter(|follower| follower.applied > end));
         able.sort_by_key(|follower| std::cmp::Reverse(follower.applied));
         able.into_iter().map(|follower| follower.id).collect()
+    }
+
+    /// How far the best in-sync state is that is catching up: `Some(None)` if it is being restored.
+    pub(super) fn best_cold_state(&self) -> Option<Option<Offset>> {
+        self.members_with(StateReadiness::Cold).map(|follower| follower.applied).max()
     }
 
     fn members_with(&self, readiness: StateReadiness) -> impl Iterator<Item = &Follower> {

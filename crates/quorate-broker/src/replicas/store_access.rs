@@ -154,6 +154,11 @@ pub fn set_state(isr: &SharedIsr, id: NodeId, readiness: StateReadiness, applied
     isr.update(|isr| isr.set_state(id, readiness, applied));
 }
 
+/// Whether the leader is to slow its commands, so that a successor's state can catch up.
+pub fn is_slowed(isr: &SharedIsr) -> bool {
+    isr.update(|isr| isr.is_slowed)
+}
+
 /// Whether the leader leads with its minimum ISR, whether or not its directory has room.
 pub fn can_commit(isr: &SharedIsr) -> bool {
     isr.update(|isr| isr.check_append(true)).is_ok()

@@ -11,9 +11,8 @@
 //! 3. **No trim passes the checkpoint,** or relies on one that this process has not read. A
 //!    follower skips to its leader's start only after it has [copied](transfer) the leader's
 //!    checkpoint, and then fetches all entries that the leader keeps.
-//! 4. **An incomplete follower stays out of the ISR.** A follower whose state [lags](lag) joins
-//!    only if the leader needs it, or a rolling restart would elect leaders that must first
-//!    restore.
+//! 4. **An incomplete follower stays out of the ISR.** Any other follower joins, and tells its
+//!    leader whether its state [lags](lag).
 //! 5. **A follower whose state has failed or keeps lagging copies newer checkpoints,** so that it
 //!    can still trim.
 //! 6. **An error or a panic drops the state, and never skips a command.** The replica restores the
@@ -215,6 +214,7 @@ impl ReplicaState {
         let end = role.committed.min(replica.log().synced_end().unwrap_or_default());
         self.take_entries(replica, end, round);
 
+        self.status.steps = if let Phase::Applying(task) = &self.phase { task.steps() } else { 0 };
         self.status.is_hung = silence >= MAX_SILENCE;
         self.status.has_failed_checkpoint = self.checkpoints.has_failed();
         self.status.update(replica, self.applied, end, role.has_commits, round);

@@ -37,6 +37,8 @@ pub struct StateProgress {
 #[derive(Debug, Default)]
 pub(crate) struct Status {
     pub(super) is_hung: bool,
+    /// About how many further entries the running task has applied.
+    pub(super) steps: i64,
     pub(super) has_failed_checkpoint: bool,
     has_quarantined_checkpoint: bool,
     has_error: bool,
@@ -92,6 +94,10 @@ impl Status {
         }
     }
 
+    pub(crate) fn applied(&self) -> Option<Offset> {
+        self.applied
+    }
+
     pub(crate) fn has_failed(&self) -> bool {
         self.has_error || self.is_hung
     }
@@ -121,7 +127,12 @@ impl Status {
             true if self.lag.is_warm() || self.has_failed() => StateReadiness::Ready,
             true => StateReadiness::Cold,
         };
-        FollowerState { readiness, applied: self.applied.filter(|_| !self.has_failed()) }
+
+        // A state that is far behind works in long tasks, and a stopping leader must see it
+        // advance.
+        let steps = if readiness == StateReadiness::Cold { self.steps } else { 0 };
+        let applied = self.applied.filter(|_| !self.has_failed()).map(|end| end + steps);
+        FollowerState { readiness, applied }
     }
 
     pub(crate) fn progress(&self, log: &SegmentLog) -> StateProgress {

@@ -153,7 +153,7 @@ fn in_a_controlled_shutdown_a_follower_outside_the_isr_stops_fetching() {
     test.log.add_topic(1, "t").add_partition(1, 0, &[1, 2], &[1, 2]);
     test.publish();
 
-    test.replicas.on_shutdown_started();
+    assert!(test.replicas.on_shutdown_started(MonoTime::ZERO, MonoTime::ZERO));
     test.log.change_partition(1, 0, &[2], Some(2));
     assert_eq!(test.publish(), ["idle t-0@1"]);
 

@@ -7,6 +7,7 @@ mod isr;
 mod jobs;
 mod lost_entries;
 mod out_of_space;
+mod planned_stop;
 mod removals;
 mod replication;
 mod trimming;
