@@ -4,7 +4,9 @@
 //!    size.** So checkpoints at most double the written bytes, also if they keep failing.
 //! 2. **It is also due a day after an entry,** so that deleted data leaves the disks, and at once
 //!    if the directory is full, the last one is damaged, or a follower needs a newer one.
-//! 3. **A transfer postpones the next checkpoint,** or a long transfer would never end.
+//! 3. **A transfer postpones the next checkpoint,** or a long transfer would never end. That stops
+//!    when the new entries have four times the size of the checkpoint. Such a follower could not
+//!    catch up anyway, and one that cannot restore would copy for ever.
 //! 4. **About one checkpoint's size of older entries stays for a day,** so that a short outage
 //!    needs no transfer. So do the entries that a progressing copy lacks.
 //! 5. **A full directory ignores rules 3 and 4.**
@@ -23,9 +25,12 @@ use super::running::{Captured, Restorer, Verified};
 use super::{Replica, RoleView};
 use crate::log::SegmentLog;
 use crate::round::Round;
-use crate::tasks::{MAX_SILENCE, Task};
+use crate::tasks::{MAX_SILENCE, Patience, Task};
 use crate::turns::{Activity, Turn, Turns};
 use crate::user_state::StateConfig;
+
+/// Rule 3.
+const MAX_GROWTH: u64 = 4;
 
 const DAY_MS: i64 = 24 * 3_600_000;
 const AGE_CHECK_INTERVAL: Duration = Duration::from_hours(1);
@@ -43,6 +48,9 @@ pub(super) struct Checkpoints {
     pause: Backoff,
     turn: Option<Turn>,
     task: Option<Task<io::Result<Verified>>>,
+    /// The end of the entries in the last attempt.
+    captured_at: Offset,
+    patience: Patience,
     verified: Option<Verified>,
     has_failed: bool,
     /// Rule 4: the entries before this offset are older than a day.
@@ -66,6 +74,8 @@ impl Checkpoints {
             pause: Backoff::new(interval, MAX_RETRY_DELAY.min(6 * interval)),
             turn: None,
             task: None,
+            captured_at: Offset::ZERO,
+            patience: Patience::default(),
             verified: None,
             has_failed: false,
             old_end: Offset::ZERO,
@@ -119,6 +129,7 @@ impl Checkpoints {
             return false;
         }
         (self.new_bytes, self.oldest_new, self.requested) = (0, None, Offset::ZERO);
+        self.captured_at = end;
         true
     }
 
@@ -143,8 +154,8 @@ impl Checkpoints {
             return false;
         }
 
-        let at =
-            self.pause.retry_at().max(if is_urgent { round.now } else { self.postponed_until });
+        let may_wait = !is_urgent && self.new_bytes / MAX_GROWTH <= checkpoint_bytes(log, config);
+        let at = self.pause.retry_at().max(if may_wait { self.postponed_until } else { round.now });
         if round.now < at {
             round.wake_at(at);
         }
@@ -175,24 +186,29 @@ impl Checkpoints {
         }
     }
 
-    /// Takes the result of the task, or returns how long that task has made no progress.
-    pub(super) fn poll_task(&mut self, round: &mut Round) -> Duration {
-        if let Some(task) = &mut self.task {
-            let Some(result) = task.take_result() else {
-                let silence = task.watch(round);
-                if silence >= MAX_SILENCE && self.turn.take().is_some() {
-                    tracing::warn!("the checkpoint of {} makes no progress", round.partition);
-                    self.has_failed = true;
-                }
-                return silence;
-            };
-            self.task = None;
-            match result {
-                Ok(verified) => self.verified = Some(verified),
-                Err(error) => self.finish(Err(error), round),
-            }
+    /// Takes the result of the task. A task that makes no progress fails only its checkpoint,
+    /// because it works on a copy of the state.
+    pub(super) fn poll_task(&mut self, round: &mut Round) {
+        let Some(mut task) = self.task.take() else {
+            return;
+        };
+        match task.take_result() {
+            Some(Ok(verified)) => return self.verified = Some(verified),
+            Some(Err(error)) => return self.finish(Err(error), round),
+            None => {}
         }
-        Duration::ZERO
+
+        let silence = task.watch(round);
+        if silence >= MAX_SILENCE && self.turn.take().is_some() {
+            tracing::warn!("the checkpoint of {} makes no progress", round.partition);
+            self.has_failed = true;
+        }
+        if self.patience.gives_up(silence) {
+            task.cancel(round);
+            self.requested = self.requested.max(self.captured_at);
+            return self.finish(Err(io::Error::other("it makes no progress")), round);
+        }
+        self.task = Some(task);
     }
 
     /// Makes a checkpoint current once it is written and verified.

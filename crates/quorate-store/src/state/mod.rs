@@ -206,7 +206,8 @@ impl ReplicaState {
         let silence = self.poll_task(replica, round);
         self.check_position(replica.log(), round);
 
-        if self.patience.gives_up(silence.max(self.checkpoints.poll_task(round))) {
+        self.checkpoints.poll_task(round);
+        if self.patience.gives_up(silence) {
             self.fail(self.applied, &io::Error::other("it makes no progress"), round);
         }
         self.checkpoints.install(replica, round);
