@@ -69,6 +69,11 @@ impl HostedReplica {
         self.sizes.segments.load(Ordering::Relaxed) + self.sizes.checkpoint.load(Ordering::Relaxed)
     }
 
+    /// The checkpoint and the state's own files, which no trim frees.
+    pub(crate) fn state_bytes(&self) -> u64 {
+        self.sizes.checkpoint.load(Ordering::Relaxed) + self.sizes.scratch.load(Ordering::Relaxed)
+    }
+
     /// The room for the next checkpoint, which is read back into a second state with its own files.
     pub(crate) fn reserved_bytes(&self) -> u64 {
         self.sizes.reserve.load(Ordering::Relaxed) + self.sizes.scratch.load(Ordering::Relaxed)

@@ -218,6 +218,16 @@ impl StoreStorage {
 
         let reserve = here.clone().map(|(_, hosted)| hosted.reserved_bytes()).max().unwrap_or(0);
         let drafts: u64 = here.clone().map(|(_, hosted)| hosted.sizes.drafts.load(Relaxed)).sum();
+
+        // A state can double between two checkpoints, so the warning comes at a third of the
+        // size at which trimming frees nothing more.
+        let states = here.clone().map(|(id, hosted)| (hosted.state_bytes(), *id));
+        let (all, largest) = (states.clone().map(|(bytes, _)| bytes).sum::<u64>(), states.max());
+        let logs: u64 = here.clone().map(|(_, hosted)| hosted.sizes.segments.load(Relaxed)).sum();
+        let room = space.available_bytes.saturating_add(all + logs + drafts);
+        let large = largest.filter(|(bytes, _)| all + bytes > room / 3);
+        StoreLink(directory).report_large_state(large.map(|(_, id)| id));
+
         space.available_bytes =
             space.available_bytes.saturating_sub(reserve.saturating_sub(drafts));
 

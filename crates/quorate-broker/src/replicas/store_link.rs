@@ -28,6 +28,7 @@ pub(super) struct SharedWithStore {
     damaged: BTreeMap<PartitionId, Offset>,
     lost: BTreeMap<PartitionId, LostEntries>,
     states: BTreeMap<PartitionId, StateProblem>,
+    large_state: Option<PartitionId>,
     unreachable: Vec<NodeId>,
     trims_until: MonoTime,
     /// All directories have the same two.
@@ -142,6 +143,11 @@ impl StoreLink<'_> {
         };
     }
 
+    /// Reports the largest state of a directory that its states are about to fill.
+    pub fn report_large_state(self, id: Option<PartitionId>) {
+        self.0.shared_with_store().large_state = id;
+    }
+
     /// Offers a leadership to the followers whose states keep up, and have applied more than `end`.
     pub fn hand_over(self, id: PartitionId, end: Option<Offset>) {
         self.0.notify(Notification::StateBehind(id, end));
@@ -204,7 +210,8 @@ pub(super) fn store_report<'a>(
         let states = [false, true].into_iter().flat_map(|wants_slow| {
             shared.states.iter().filter(move |(_, problem)| is_slow(problem) == wants_slow)
         });
-        let states = states.take(StoreReport::MAX_ITEMS - report.states.len());
+        let large = shared.large_state.iter().map(|id| (id, &StateProblem::TooLarge));
+        let states = large.chain(states).take(StoreReport::MAX_ITEMS - report.states.len());
         report
             .states
             .extend(states.map(|(id, problem)| StateReport::new(id.topic.0, id.index, *problem)));

@@ -105,7 +105,7 @@ pub fn balancer_problems(
 
     for id in BTreeSet::from_iter(image.brokers_out_of_space()).into_iter().take(MAX_EXAMPLES) {
         let summary = format!(
-            "Broker {id} is out of space, so it stores no entries; delete a topic, lower a retention, or remove other files"
+            "Broker {id} is out of space, so it stores no entries; delete a topic, lower a retention, remove other files, or enlarge its disk"
         );
         problems.push(Problem::new(ProblemKind::OutOfSpace, Some(id), summary));
     }
@@ -150,6 +150,13 @@ fn state_problem(node: NodeId, id: PartitionId, problem: StateProblem) -> Proble
                 "does not use the checkpoint {id}.checkpoint.*.stray, because its log lacks the entries \
                  after that one; restore a newer checkpoint or the node's whole directory, and delete that file"
             ),
+        ),
+        StateProblem::TooLarge => (
+            ProblemKind::FullBroker,
+            "grows too large for its disk, which also needs room for the next checkpoint; without that \
+             room it refuses all commands, also those that remove data; remove data now, give the node a \
+             larger disk or capacity, or move partitions to other nodes; the next checkpoint shows the new size"
+                .to_owned(),
         ),
         StateProblem::Restoring => (SlowState, "is being restored or copied".to_owned()),
         StateProblem::FailedCheckpoint => (

@@ -160,6 +160,8 @@ pub enum StateProblem {
     FailedCheckpoint,
     /// The replica has quarantined a checkpoint that its log does not continue.
     QuarantinedCheckpoint,
+    /// The states of the directory will soon lack the room for a checkpoint. This is the largest.
+    TooLarge,
 }
 
 /// A [`StateProblem`] of one replica.
@@ -187,6 +189,7 @@ impl StateReport {
             StateProblem::Lagging => (4, None),
             StateProblem::FailedCheckpoint => (5, None),
             StateProblem::QuarantinedCheckpoint => (6, None),
+            StateProblem::TooLarge => (7, None),
         };
         let offset = offset.map_or(-1, |offset| offset.0);
         StateReport { topic_id, index, kind, offset, ..Default::default() }
@@ -202,6 +205,7 @@ impl StateReport {
             4 => Some(StateProblem::Lagging),
             5 => Some(StateProblem::FailedCheckpoint),
             6 => Some(StateProblem::QuarantinedCheckpoint),
+            7 => Some(StateProblem::TooLarge),
             _ => None,
         }
     }
