@@ -22,6 +22,7 @@ use crate::log::SegmentLog;
 use crate::messages::{Body, Fetch, Peer, memory_of};
 use crate::requests::{MAX_ENTRY_BYTES, StoreError, StoreResponse, Token, WriteId};
 use crate::round::{Query, Round};
+use crate::state::Status;
 use crate::tasks::MAX_SILENCE;
 use crate::writers::{encode_write, is_in_future};
 
@@ -42,7 +43,7 @@ pub(crate) const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// While a successor catches up, the leader's own state idles this long after each batch.
 const SLOWED_BATCH_PAUSE: Duration = Duration::from_millis(500);
 
-const OFFER_INTERVAL: Duration = Duration::from_millis(500);
+const OFFER_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The next batch usually brings the followers the high watermark within this time.
 const ANNOUNCE_DELAY: Duration = Duration::from_millis(3);
@@ -74,6 +75,7 @@ pub(crate) struct Leader {
     has_state: bool,
     /// With a state: the end of each follower's log, and when that has last changed.
     progress: BTreeMap<NodeId, (Offset, MonoTime)>,
+    has_kept_up: bool,
     next_offer: MonoTime,
     next_batch: MonoTime,
 }
@@ -93,6 +95,7 @@ impl Leader {
             has_empty_entry: false,
             has_state,
             progress: BTreeMap::new(),
+            has_kept_up: false,
             next_offer: MonoTime::ZERO,
             next_batch: MonoTime::ZERO,
         }
@@ -146,15 +149,19 @@ impl Leader {
         progressing.map(|(end, _)| *end).min()
     }
 
-    /// The leader's state has not applied the whole log yet.
-    pub(crate) fn on_state_busy(&mut self, now: MonoTime) {
-        if is_slowed(&self.isr) {
-            self.next_batch = now + SLOWED_BATCH_PAUSE;
+    /// Takes how the leader's own state is doing. Returns whether to offer the partition now.
+    pub(crate) fn on_state(&mut self, status: &Status, end: Offset, round: &mut Round) -> bool {
+        if status.applied() < Some(end) && is_slowed(&self.isr) {
+            self.next_batch = round.now + SLOWED_BATCH_PAUSE;
         }
-    }
 
-    /// Whether a leader whose state cannot serve is to offer the partition again now.
-    pub(crate) fn is_offer_due(&mut self, round: &mut Round) -> bool {
+        // The controller may have elected a follower that is far behind. A leader that has kept up
+        // is given more time, because its load would only move with the leadership.
+        self.has_kept_up |= status.is_warm();
+        if status.is_available() && (self.has_kept_up || status.applied().is_none()) {
+            return false;
+        }
+
         let is_due = self.next_offer <= round.now;
         if is_due {
             self.next_offer = round.now + OFFER_INTERVAL;

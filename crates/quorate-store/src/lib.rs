@@ -18,9 +18,9 @@
 //! | `scrub` | reads all entries in the background, to find damage |
 //! | `hosted` | holds the open replicas for the modules above |
 //! | `replica` | gives one partition its role, its syncs and its watermark |
-//! | `state` | applies the entries to the user's state, and writes and copies its checkpoints |
 //! | `retention` | removes the entries that are due |
 //! | `leader`, `follower`, `reads` | serve the writes, fetches and reads of that partition |
+//! | `state` | applies the entries to the user's state, and writes and copies its checkpoints |
 //! | `mender` | exchanges the entries that damaged logs lack |
 //! | `tasks`, `turns` | run the user's code beside a replica, and queue its large work |
 //! | `round` | collects what one turn of a replica produces |

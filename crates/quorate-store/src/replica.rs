@@ -327,13 +327,8 @@ impl StoreReplica {
         {
             follower.on_state_changed(round);
         }
-        if let Some(leader) = leader {
-            if status.applied() < Some(self.replica.log().end()) {
-                leader.on_state_busy(round.now);
-            }
-            if !status.is_available() && leader.is_offer_due(round) {
-                StoreLink(self.replica.directory()).hand_over(round.partition, status.reached());
-            }
+        if leader.is_some_and(|leader| leader.on_state(status, self.replica.log().end(), round)) {
+            StoreLink(self.replica.directory()).hand_over(round.partition, status.reached());
         }
         limit
     }

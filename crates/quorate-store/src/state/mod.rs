@@ -40,7 +40,7 @@ use quorate_types::{Backoff, MonoTime, NodeId, Offset};
 use self::checkpoints::{Checkpoints, checkpoint_bytes};
 use self::running::{Captured, Failure, RestoreError, Restorer, Running};
 pub use self::status::StateProgress;
-use self::status::Status;
+pub(crate) use self::status::Status;
 use self::transfer::Transfer;
 use crate::log::{Checkpoint, SegmentLog};
 use crate::messages::{Body, Peer, Piece, PieceRequest, memory_of};
@@ -219,7 +219,7 @@ impl ReplicaState {
         self.status.is_hung = silence >= MAX_SILENCE;
         self.status.has_failed_checkpoint = self.checkpoints.has_failed();
         self.status.update(replica, self.applied, end, role.has_commits, round);
-        self.check_queries(replica.log(), round);
+        self.check_queries(replica.log(), role.is_leader, round);
         self.begin_apply(replica, role.is_leader, round);
 
         // The entries of a replica that can only wait for a checkpoint must not keep that one out.
@@ -408,8 +408,11 @@ impl ReplicaState {
     }
 
     /// Refuses the queries that the state will not reach, or not soon.
-    fn check_queries(&mut self, log: &SegmentLog, round: &mut Round) {
+    fn check_queries(&mut self, log: &SegmentLog, is_leader: bool, round: &mut Round) {
         let is_available = self.status.is_available();
+
+        // The next leader has the reply sooner.
+        let sends_writers_away = !is_leader && !self.status.is_warm();
         let can_be_served = |query: &Query| {
             is_available || (self.applied.is_some() && query.position.offset <= self.taken.offset)
         };
@@ -417,6 +420,7 @@ impl ReplicaState {
             let error = match () {
                 () if query.caller.has_given_up() => StoreError::TimedOut,
                 () if !log.history().epochs.contains(query.position) => StoreError::LeaderChanged,
+                () if sends_writers_away && query.read.is_none() => StoreError::LeaderChanged,
                 () if !can_be_served(query) => StoreError::StateUnavailable,
                 () => return true,
             };

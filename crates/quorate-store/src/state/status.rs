@@ -98,6 +98,10 @@ impl Status {
         self.applied
     }
 
+    pub(crate) fn is_warm(&self) -> bool {
+        self.lag.is_warm()
+    }
+
     pub(crate) fn has_failed(&self) -> bool {
         self.has_error || self.is_hung
     }

@@ -26,6 +26,7 @@ struct Program {
     /// The further bytes of each checkpoint.
     padding: AtomicUsize,
     checkpoints: AtomicUsize,
+    commands: AtomicUsize,
 }
 
 /// The first letter of each command. The reply is the whole text, or else the command `echo…`.
@@ -33,6 +34,7 @@ struct Letters(String, Arc<Program>);
 
 impl AnyState for Letters {
     fn apply(&mut self, command: &Entry) -> io::Result<Bytes> {
+        self.1.commands.fetch_add(1, Relaxed);
         self.0.push(command.data[0].into());
         assert!(command.data != "poison" || !self.1.panics_at_poison.load(Relaxed), "poisoned");
         Ok(if command.data.starts_with(b"echo") {
@@ -308,6 +310,20 @@ fn a_state_that_hangs_has_failed_until_it_goes_on() {
 }
 
 #[test]
+fn a_writer_does_not_wait_for_the_lagging_state_of_a_former_leader() {
+    let (mut cluster, _) = Cluster::with_states(&ALL, &[]);
+    cluster.node(A).are_states_slow = true;
+    cluster.write(A, id(1, 1), "a");
+    let waiting = cluster.write(A, id(2, 1), "b");
+    cluster.advance(2000);
+    assert!(cluster.is_waiting(waiting));
+
+    cluster.elect(&[B, A, C]);
+    assert_eq!(cluster.error(waiting), Some(StoreError::LeaderChanged));
+    assert_eq!(cluster.submit(B, id(2, 1), "b"), "ab");
+}
+
+#[test]
 fn a_trimmed_replica_without_its_checkpoint_never_begins_empty() {
     let (mut cluster, _) = Cluster::with_states(&ALL, &[]);
     cluster.submit_many(A, 20);
@@ -454,7 +470,7 @@ fn a_salvage_keeps_the_checkpoint_and_all_later_commands() {
     const LETTERS: &str = "abcdefghij";
     for (segment_bytes, letter, syncs) in [1000, 1700, 3300, u64::MAX]
         .into_iter()
-        .flat_map(|bytes| [b'a', b'b', b'g', b'h'].map(|letter| (bytes, letter)))
+        .flat_map(|bytes| b"abgh".map(|letter| (bytes, letter)))
         .flat_map(|(bytes, letter)| (0..20).map(move |syncs| (bytes, letter, syncs)))
     {
         let (mut cluster, _) = Cluster::with_states(&[], &[("retention.ms", "-1")]);
@@ -597,8 +613,8 @@ fn the_entries_before_a_checkpoint_that_is_ahead_or_damaged_reserve_no_room() {
 }
 
 #[test]
-fn a_state_whose_checkpoint_hangs_for_good_is_built_again() {
-    let (mut cluster, _) = Cluster::with_states(&[A], &[]);
+fn a_checkpoint_that_hangs_for_good_is_begun_again_beside_the_same_state() {
+    let (mut cluster, programs) = Cluster::with_states(&[A], &[]);
     cluster.node(A).are_states_slow = true;
     cluster.write(A, id(1, 1), "x".repeat(3000));
 
@@ -612,8 +628,27 @@ fn a_state_whose_checkpoint_hangs_for_good_is_built_again() {
 
     cluster.skip(100_000);
     assert_eq!(cluster.checkpoint_of(A), None);
+    let applied = programs[0].commands.load(Relaxed);
     cluster.skip(100_000);
     assert_eq!(cluster.checkpoint_of(A), Some(1));
+    assert_eq!(programs[0].commands.load(Relaxed), applied, "the state was built again");
+}
+
+#[test]
+fn a_follower_that_copies_for_ever_does_not_stop_the_checkpoints_of_its_leader() {
+    let (mut cluster, _) = Cluster::with_states(&ALL, &[]);
+    cluster.submit_many(A, 10);
+    let first = cluster.checkpoint_of(A);
+    assert!(first.is_some());
+
+    let body = Body::GetPiece(PieceRequest { min_offset: Offset(1), position: 0 });
+    for _ in 0..10 {
+        let message = PeerMessage { partition: partition(), body: body.clone() };
+        cluster.node(A).core.on_message(Peer::Follower(NodeId(B)), message).unwrap();
+        cluster.settle();
+        cluster.submit_many(A, 3);
+    }
+    assert!(cluster.checkpoint_of(A) > first);
 }
 
 #[test]
