@@ -23,6 +23,7 @@ from harness.stock import Kafka
 from harness.topic_admin import TopicAdmin
 
 BENCHES = pathlib.Path(__file__).resolve().parent
+CONTROLLER = 1
 REPLICAS = (11, 12, 13)
 TIMEOUT_SECONDS = 300
 
@@ -93,7 +94,6 @@ class StoreCluster:
         self.home = pathlib.Path(tempfile.mkdtemp(dir=parent))
         self.context = TestContext.for_benchmark(None, "quorate", binary.parent, self.home)
         self.command = [binary, "--controller", free_address()]
-        self.controller = self._server("controller", [*self.command, "controller", self.home / "controller"])
         self.load_count = 0
 
         environment = dict(os.environ)
@@ -115,12 +115,16 @@ class StoreCluster:
         limit = ["prlimit", f"--nofile={max_open_files}"] if max_open_files else []
         self.addresses = [free_address() for _ in node_ids]
         self.peer_ports = {node_id: procs.free_ports(1) for node_id in node_ids}
+
+        def with_faults(node_id: int) -> dict[str, str]:
+            self.set_sickness(node_id, Sickness())
+            return environment | {"SICKNESS_FILE": str(self.home / f"sickness-{node_id}")}
+
+        argv = [*self.command, "controller", self.home / "controller"]
+        self.controller = self._server("controller", argv, with_faults(CONTROLLER) if can_be_sick else None)
         self.nodes = []
         for node_id, address in zip(node_ids, self.addresses):
-            own = environment
-            if can_be_sick:
-                own = environment | {"SICKNESS_FILE": str(self.home / f"sickness-{node_id}")}
-                self.set_sickness(node_id, Sickness())
+            own = with_faults(node_id) if can_be_sick else environment
             peers = f"127.0.0.1:{self.peer_ports[node_id]}"
             words = ["node", node_id, self.home / f"node-{node_id}", address, peers, *tls]
             if state_bytes is not None:
@@ -192,12 +196,12 @@ class StoreCluster:
         (self.home / "sync-delay").write_text(str(milliseconds))
 
     def set_sickness(self, node_id: int, sickness: Sickness) -> None:
-        others = [port for other, port in self.peer_ports.items() if other != node_id]
+        others = [port for other, port in self.peer_ports.items() if other != node_id][:2]
 
         # The node has mapped the file, so the file must never be empty.
         descriptor = os.open(self.home / f"sickness-{node_id}", os.O_WRONLY | os.O_CREAT)
         with open(descriptor, "wb") as file:
-            file.write(sickness.encode(self.peer_ports[node_id], others))
+            file.write(sickness.encode(self.peer_ports.get(node_id, 0), others))
 
     def segment_prefixes(self) -> set[str]:
         """The beginnings of the names of the segments, one for each topic."""
@@ -205,6 +209,9 @@ class StoreCluster:
 
     def has_shrunk_an_isr(self) -> bool:
         return any(" shrank from " in node.text() for node in self.nodes)
+
+    def has_fenced_a_node(self) -> bool:
+        return 'event="broker_fenced"' in self.controller.text()
 
     def sync_count(self) -> int:
         """The syncs of all nodes so far."""

@@ -46,11 +46,12 @@ static void delay(int descriptor, const volatile int32_t *milliseconds) {
         return;
     }
 
-    // The node's copy of the metadata is not the subject.
+    // The metadata log is delayed only on request.
     char link[64];
     char path[4096] = {};
     snprintf(link, sizeof link, "/proc/self/fd/%d", descriptor);
-    if (readlink(link, path, sizeof path - 1) < 0 || !strstr(path, faults->file) || strstr(path, "__cluster_metadata")) {
+    if (readlink(link, path, sizeof path - 1) < 0 || !strstr(path, faults->file) ||
+        (faults->file[0] == '\0' && strstr(path, "__cluster_metadata"))) {
         return;
     }
 
