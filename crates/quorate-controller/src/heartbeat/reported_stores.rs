@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_metadata::__private::store_nodes::peers_of;
 use quorate_metadata::__private::store_settings::are_stores;
 use quorate_metadata::__private::watermarks::has_watermarks;
-use quorate_metadata::{MetadataImage, PartitionId};
+use quorate_metadata::{MetadataImage, Partition, PartitionId};
 use quorate_protocol::extensions::{ClockError, LostEntries, StateProblem, StoreReport};
 use quorate_protocol::records::MetadataRecord;
 use quorate_types::{MonoTime, NodeId, Offset, TopicId, WallTime};
@@ -154,6 +154,25 @@ impl ReportedStores {
         self.get(node).is_some_and(|store| store.sickness.is_some())
     }
 
+    /// Whether the node is sick, and not only slow.
+    pub(crate) fn is_sick_beyond_its_disk(&self, node: NodeId) -> bool {
+        let sickness = self.get(node).and_then(|store| store.sickness);
+        sickness.is_some_and(|sickness| !matches!(sickness, Sickness::SlowDisk { .. }))
+    }
+
+    /// Whether any node cannot connect to this one.
+    pub(crate) fn is_missed(&self, node: NodeId) -> bool {
+        self.0.values().any(|store| store.unreachable.contains(&node))
+    }
+
+    /// Whether the partition has other running replicas, and none can connect to this node. One
+    /// broken link makes no node sick, but it can stop a partition.
+    pub(crate) fn is_cut_off(&self, image: &MetadataImage, of: &Partition, node: NodeId) -> bool {
+        let misses = |id: &NodeId| self.get(*id).is_some_and(|it| it.unreachable.contains(&node));
+        let mut others = of.replicas.iter().filter(|id| **id != node && is_running(image, **id));
+        others.clone().any(misses) && others.all(misses)
+    }
+
     /// Compares a clock with the median of the nodes' clocks. A controller often shares its clock
     /// with a node, so it counts only in a tie, and beside a single node. It can say which of two
     /// nodes is probably wrong, but that is not enough to expire an entry.
@@ -203,10 +222,12 @@ impl ReportedStores {
             }
             sick.extend(store.sickness.map(|sickness| (node, sickness)));
 
-            // A sick leader takes its own fault for that of its followers.
+            // A sick node takes its own fault for that of its peers, and explains their reports.
             let is_to_blame = |id: &&NodeId| {
                 store.sickness.is_none() && is_running(image, **id) && !self.is_sick(**id)
             };
+            let missed = store.unreachable.iter().find(is_to_blame);
+            sick.extend(missed.map(|to| (node, Sickness::BrokenLink { to: *to })));
             let followers = store.stalled_followers.iter().filter(is_to_blame);
             sick.extend(followers.map(|id| (*id, Sickness::StalledFollower)));
         }

@@ -684,7 +684,8 @@ mod tests {
         });
         let topic = TopicRecord { name: "t".into(), topic_id, ..Default::default() };
         let (replicas, isr) = (vec![1, 2, 3], vec![1, 2, 3]);
-        let partition = PartitionRecord { topic_id, replicas, isr, ..Default::default() };
+        let partition =
+            PartitionRecord { topic_id, partition_id: 0, replicas, isr, ..Default::default() };
 
         let mut image = MetadataImage::default();
         for record in nodes.chain([topic.into(), partition.into()]) {

@@ -49,6 +49,12 @@ pub enum Sickness {
         /// The number of those peers.
         count: usize,
     },
+    /// The node cannot connect to a peer that others can reach. This moves only the partitions that
+    /// have no other running follower.
+    BrokenLink {
+        /// The first such peer.
+        to: NodeId,
+    },
     /// The node applies no metadata, so it would not learn that it leads.
     StaleMetadata {
         /// How long that has lasted.

@@ -8,7 +8,6 @@ use quorate_types::{DirectoryId, MonoTime, NodeId};
 
 use crate::ManagerState;
 use crate::context::{ControllerContext, ManagerProposal};
-use crate::heartbeat::Sickness;
 
 /// The brokers that are active: registered, unfenced, not shutting down and not leaving
 /// the ISRs.
@@ -68,18 +67,26 @@ impl<'a> ActiveBrokers<'a> {
     /// That member is a witness of all committed entries, so an election can do without the node.
     #[inline]
     pub fn is_passed_over(self, partition: &Partition, broker: NodeId) -> bool {
-        if partition.elr.is_empty() || partition.isr.iter().any(|member| *member != broker) {
+        let has_other_member = || partition.isr.iter().any(|member| *member != broker);
+        if partition.elr.is_empty()
+            || has_other_member()
+            || self.managers.disks.stores.get(broker).is_none()
+        {
             return false;
         }
 
         // Followers can join a leader that is only slow, and then take over from it.
         let disks = &self.managers.disks;
-        let sickness = disks.stores.get(broker).and_then(|store| store.sickness);
-        let is_witness =
-            |node| self.has_online_replica(partition, node) && !disks.stores.is_sick(node);
-        sickness.is_some_and(|sickness| {
-            !matches!(sickness, Sickness::SlowDisk { .. }) || disks.is_hung(broker, self.now)
-        }) && partition.elr.iter().copied().any(is_witness)
+        let is_cut_off = |node| disks.stores.is_cut_off(self.image, partition, node);
+        let is_witness = |node| {
+            self.has_online_replica(partition, node)
+                && !disks.stores.is_sick(node)
+                && !is_cut_off(node)
+        };
+        let is_useless = disks.stores.is_sick_beyond_its_disk(broker)
+            || (disks.stores.is_sick(broker) && disks.is_hung(broker, self.now))
+            || is_cut_off(broker);
+        is_useless && partition.elr.iter().copied().any(is_witness)
     }
 
     fn has_online_replica(self, partition: &Partition, broker: NodeId) -> bool {

@@ -53,21 +53,26 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         push_partition_change(proposal, record)
     }
 
-    /// Moves the leaderships of a sick node, and those of replicas that are out of space, as many
-    /// as this step allows. Their writes fail meanwhile, so this also happens during a pause or a
-    /// reassignment.
+    /// Moves the leaderships of a sick node, and those of replicas that are out of space or that no
+    /// follower reaches, as many as this step allows. Their writes fail meanwhile, so this also
+    /// happens during a pause or a reassignment.
     pub(crate) fn hand_over_leaders(
         &self,
         proposal: &mut Proposal<'_, C>,
         broker: NodeId,
     ) -> Result<(), EarlyReturn> {
-        let is_sick = proposal.managers().disks.stores.is_sick(broker);
-        if !is_sick && !proposal.image().is_out_of_space(broker) {
+        let stores = proposal.managers().disks.stores.clone();
+        let is_sick = stores.is_sick(broker);
+        if !is_sick && !stores.is_missed(broker) && !proposal.image().is_out_of_space(broker) {
             return Ok(());
         }
 
         let image = proposal.image().clone();
-        let must_move = |led: &Partition| is_sick || image.is_replica_out_of_space(led, broker);
+        let must_move = |led: &Partition| {
+            is_sick
+                || image.is_replica_out_of_space(led, broker)
+                || stores.is_cut_off(&image, led, broker)
+        };
         let mut cache = PartitionChangeCache::default();
         for (id, partition) in image.topics().leaders_on(broker).filter(|(_, led)| must_move(led)) {
             if proposal.is_budget_spent() {
@@ -125,6 +130,7 @@ fn succession_record(
             && !active.image.is_replica_out_of_space(partition, node)
             && !disks.is_hung(node, active.now)
             && !disks.stores.is_sick(node)
+            && !disks.stores.is_cut_off(active.image, partition, node)
     });
     let successor = able.min_by_key(|&node| active.is_marked(node))?;
     Some(PartitionChangeRecord { leader: successor.0, ..unchanged_record(id) })

@@ -156,6 +156,20 @@ fn a_node_that_applies_no_metadata_loses_its_leadership_and_delays_no_stop() {
 }
 
 #[test]
+fn one_broken_link_moves_only_the_partitions_that_it_stops() {
+    let mut cluster = current_store(TestController::new());
+    cluster.create_assigned_topic("pair", &[&[1, 2]]);
+    report(&mut cluster, 2, &missing(1));
+    run(&mut cluster, &[1], 500);
+    assert_eq!(["t", "pair"].map(|it| cluster.partition_state(it)), ["1 [1,2,3]", "2 [1,2]"]);
+
+    // A link that is broken in both directions lets no leadership circle.
+    report(&mut cluster, 1, &missing(2));
+    report(&mut cluster, 2, &missing(1));
+    assert_eq!(cluster.partition_state("pair"), "2 [1,2]");
+}
+
+#[test]
 fn an_unreachable_leader_below_its_minimum_leaves_the_election_to_a_witness() {
     let mut cluster = current_store(TestController::new());
     [2, 3].into_iter().for_each(|id| cluster.fence_broker(id));

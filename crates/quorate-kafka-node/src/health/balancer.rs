@@ -181,6 +181,10 @@ fn sick_node_problem(id: NodeId, sickness: Sickness) -> Problem {
              can; check the path to its port for peers, and the error in the log of broker {from}",
             super::format_count(count, "peer", "peers")
         ),
+        Sickness::BrokenLink { to } => format!(
+            "Broker {id} cannot connect to the port for peers of broker {to}; check that path, and the \
+             error in the log of broker {id}"
+        ),
         Sickness::StaleMetadata { pause } => format!(
             "Broker {id} has applied no metadata for {} s, so it leads only if no other node can; check \
              its log and its disks, or restart it",

@@ -148,7 +148,8 @@ async fn a_state_returns_from_its_checkpoint_and_never_mixes_with_a_plain_store(
     let [(states, broker)] = nodes;
     assert!(eventually(|| states.progress()[0].state.as_ref().unwrap().checkpoint_bytes > 0));
 
-    let _plain_node = site.start_node(12, None).await;
+    let _plain_node =
+        Store::start(site.spec(12).with_label("kind", "logs"), loopback()).await.unwrap();
     let hello = Hello { has_states: false, ..site.hello(12, 11) };
     let refusal = greet(&broker, None, &hello.encode()).await.err().unwrap();
     assert!(refusal.contains("only one of the two nodes has states"), "{refusal}");
