@@ -7,7 +7,7 @@ use quorate_types::{
     Backoff, BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, PartitionEpoch,
 };
 
-use super::stalls::{MAX_FOLLOWER_STALL, Wait};
+use super::stalls::{MAX_FOLLOWER_STALL, MAX_STALL_OF_ALL, Wait};
 use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 
 /// The longest pause before a follower that has stalled its leader may try again.
@@ -475,7 +475,9 @@ impl PartitionIsr {
 
         let answered = self.isr.iter().filter(|member| !late.contains(member)).count();
         let has_enough = !late.contains(&self.leader) && answered >= self.required_members();
-        let has_stalled = wait.advance(now, has_enough, sync_time);
+        let is_alone = answered == 1 && self.isr.len() > 2;
+        let limit = if is_alone { MAX_STALL_OF_ALL } else { MAX_FOLLOWER_STALL };
+        let has_stalled = wait.advance(now, has_enough.then_some(limit), sync_time);
         if has_stalled {
             wait = Wait::new(now, wait.end, wait.check);
             self.remove_stalled_followers(now, &late);

@@ -14,6 +14,10 @@ use quorate_types::{MonoTime, Offset};
 
 pub(super) const MAX_FOLLOWER_STALL: Duration = Duration::from_secs(1);
 
+/// If several followers stall and none answers, the leader is probably unreachable. The controller
+/// replaces it within this time, which is better than commits on a single copy.
+pub(super) const MAX_STALL_OF_ALL: Duration = Duration::from_secs(8);
+
 /// Under load, the same batch can wait in a longer queue on one replica than on the others.
 const QUEUE_FACTOR: u32 = 2;
 
@@ -40,14 +44,19 @@ impl Wait {
         Wait { end, check, checked_at: now, elapsed: Duration::ZERO, enough_at: None }
     }
 
-    /// Returns whether the late followers have stalled. `has_enough` says whether the ISR can do
+    /// Returns whether the late followers have stalled. `limit` is `None` unless the ISR can do
     /// without them, and `sync_time` is how long a sync takes on the leader's node.
-    pub(super) fn advance(&mut self, now: MonoTime, has_enough: bool, sync_time: Duration) -> bool {
+    pub(super) fn advance(
+        &mut self,
+        now: MonoTime,
+        limit: Option<Duration>,
+        sync_time: Duration,
+    ) -> bool {
         self.elapsed += now.since(self.checked_at).min(MAX_STEP);
         self.checked_at = now;
-        self.enough_at = has_enough.then(|| self.enough_at.unwrap_or(self.elapsed));
+        self.enough_at = limit.map(|_| self.enough_at.unwrap_or(self.elapsed));
 
-        let limit = MAX_FOLLOWER_STALL.max(sync_time * MAX_SYNCS_PER_BATCH);
+        let limit = limit.unwrap_or_default().max(sync_time * MAX_SYNCS_PER_BATCH);
         self.enough_at.is_some_and(|at| self.elapsed - at >= limit.max(at * QUEUE_FACTOR))
     }
 
@@ -66,7 +75,11 @@ mod tests {
         let mut wait = Wait::new(MonoTime::ZERO, Offset(1), 0);
         (0..1000).step_by(step).find(|tenths| {
             let now = MonoTime(tenths * 100_000);
-            wait.advance(now, *tenths >= begin, Duration::from_millis(100 * sync_tenths))
+            wait.advance(
+                now,
+                (*tenths >= begin).then_some(MAX_FOLLOWER_STALL),
+                Duration::from_millis(100 * sync_tenths),
+            )
         })
     }
 

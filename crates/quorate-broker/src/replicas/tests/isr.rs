@@ -747,6 +747,14 @@ fn late_followers_are_removed_only_if_the_leader_has_synced_and_the_minimum_rema
 }
 
 #[test]
+fn a_leader_that_no_follower_answers_leaves_the_controller_time_before_it_commits_alone() {
+    let mut leader = Leader::waiting(&[1, 2, 3], "1");
+    assert!(!leader.find_stall(7000, 0));
+    assert!(leader.find_stall(2000, 0));
+    assert_eq!(leader.take_proposed(), [1]);
+}
+
+#[test]
 fn a_follower_with_the_whole_log_is_removed_if_it_alone_confirms_no_read() {
     let mut leader = Leader::waiting(&[1, 2, 3], "2");
     [2, 3].into_iter().for_each(|id| leader.fetch(id, 1));
