@@ -77,7 +77,8 @@ pub enum StateReadiness {
 /// 12. That follower neither joins nor holds up the high watermark during a pause, which doubles
 ///     with each stall, up to a minute. The pause has no effect while the leader lacks followers.
 /// 13. A follower that cannot build its state is paused even if the leader lacks followers. A state
-///     that only lags delays no commit, and under full load it may never catch up.
+///     that only lags delays no commit, and under full load it may never catch up. So its follower
+///     is paused only if a move would then delete every state that can serve.
 ///
 /// # Proposals
 /// | Proposal | Next | When |
@@ -132,6 +133,8 @@ pub struct PartitionIsr {
     /// The followers that are unfinished copies. A copy that has joined the ISR counts as a replica
     /// until the metadata catches up, because it may be in the ELR by now, which no response says.
     copies: NodeList,
+    /// Whether a move removes all members of the ISR.
+    are_all_leaving: bool,
     /// The limit of the latest lag check.
     max_lag: Duration,
     followers: Vec<Follower>,
@@ -221,6 +224,7 @@ impl PartitionIsr {
             proposal: None,
             min_isr,
             copies: NodeList::new(),
+            are_all_leaving: false,
             max_lag: Duration::MAX,
             followers: Vec::new(),
             epoch_start: Offset::ZERO,
@@ -378,8 +382,10 @@ impl PartitionIsr {
         // Rules 12 and 13.
         let needs_follower =
             self.is_below_min_isr() || self.wait.is_some_and(|wait| wait.needs_other_followers());
-        let is_paused = self.followers[index].readiness == StateReadiness::Incomplete
-            || (now < self.followers[index].pause.retry_at() && !needs_follower);
+        let Follower { readiness, pause, .. } = &self.followers[index];
+        let is_too_early = *readiness == StateReadiness::Cold && self.are_all_leaving;
+        let is_paused = *readiness == StateReadiness::Incomplete
+            || ((now < pause.retry_at() || is_too_early) && !needs_follower);
         self.followers[index].is_keeping_up &= !is_paused;
 
         // Rules 4, 5 and 8.
@@ -543,6 +549,7 @@ impl PartitionIsr {
             self.set_replicas(&partition.replicas);
             let followers = self.followers.iter().map(|follower| follower.id);
             self.copies = followers.filter(|node| partition.is_unfinished_copy(*node)).collect();
+            self.are_all_leaving = self.isr.iter().all(|node| partition.removing.contains(node));
         }
 
         // No follower is proposed here (rule 4): the high watermark may have passed the last fetch

@@ -31,12 +31,20 @@ pub(super) struct PlannedStop {
     deadline: MonoTime,
     /// The fewest entries that the awaited states have lacked, and when.
     least_gap: (i64, MonoTime),
+    /// The number of partitions in that gap.
+    awaited: usize,
     pub last_response: MonoTime,
 }
 
 impl PlannedStop {
     pub(super) fn new(now: MonoTime, deadline: MonoTime) -> PlannedStop {
-        PlannedStop { next_step: now, deadline, least_gap: (i64::MAX, now), last_response: now }
+        PlannedStop {
+            next_step: now,
+            deadline,
+            least_gap: (i64::MAX, now),
+            awaited: 0,
+            last_response: now,
+        }
     }
 
     /// Takes the steps that are due. Returns whether the controlled shutdown may begin.
@@ -52,7 +60,7 @@ impl PlannedStop {
         self.next_step = now + STEP_INTERVAL;
 
         let metadata = table.metadata();
-        let (mut is_waiting, mut gap) = (false, 0_i64);
+        let (mut has_offers, mut count, mut gap) = (false, 0, 0_i64);
         for (id, _) in metadata.image.topics().leaders_on(metadata.broker) {
             let Some(isr) = table.isr(id) else { continue };
             isr.update(|isr| {
@@ -61,18 +69,22 @@ impl PlannedStop {
                 isr.is_slowed = awaited.flatten().is_some();
                 if let Some(applied) = awaited {
                     gap = gap.saturating_add(applied.map_or(i64::MAX, |end| isr.log_end() - end));
-                    is_waiting = true;
+                    count += 1;
                 } else if (1..isr.members().len() - 1).contains(&ready) {
                     monitor.offer(id, isr, None);
-                    is_waiting = true;
+                    has_offers = true;
                 }
             });
         }
 
         // A restore shows no progress, but fails by itself if it makes none.
-        if gap < self.least_gap.0 || gap == i64::MAX {
+        if std::mem::replace(&mut self.awaited, count) != count
+            || gap < self.least_gap.0
+            || gap == i64::MAX
+        {
             self.least_gap = (gap, self.last_response);
         }
-        !is_waiting || now >= self.deadline.min(self.least_gap.1 + MAX_TIME_WITHOUT_PROGRESS)
+        (count == 0 && !has_offers)
+            || now >= self.deadline.min(self.least_gap.1 + MAX_TIME_WITHOUT_PROGRESS)
     }
 }

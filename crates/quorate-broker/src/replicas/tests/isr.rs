@@ -814,6 +814,27 @@ fn a_follower_joins_however_far_its_state_lags_but_never_without_its_checkpoint(
 }
 
 #[test]
+fn a_move_of_all_replicas_waits_for_a_state_that_can_serve() {
+    let mut leader = Leader::waiting(&[1, 2], "2");
+    leader.change_metadata(|log| {
+        log.push_record(MetadataRecord::PartitionChange(PartitionChangeRecord {
+            topic_id: partition_id(1, 0).topic.0,
+            partition_id: 0,
+            adding_replicas: Some(vec![3]),
+            removing_replicas: Some(vec![1, 2]),
+            ..Default::default()
+        }))
+    });
+    for (readiness, proposed) in
+        [(StateReadiness::Cold, &[][..]), (StateReadiness::Ready, &[1, 2, 3])]
+    {
+        leader.isr.update(|isr| isr.set_state(NodeId(3), readiness, None));
+        leader.fetch(3, 1);
+        assert_eq!(leader.take_proposed(), proposed, "{readiness:?}");
+    }
+}
+
+#[test]
 fn the_successors_are_the_members_that_keep_up_and_have_applied_more_the_furthest_first() {
     use StateReadiness::{Cold, Ready};
     for (isr, states, expected) in [

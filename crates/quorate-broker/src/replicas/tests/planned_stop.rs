@@ -92,6 +92,16 @@ fn commands_are_slowed_only_while_a_state_catches_up_which_then_gets_the_partiti
 }
 
 #[test]
+fn the_wait_goes_on_if_the_only_ready_successor_stops_too() {
+    let mut node = Stopping::new([(Ready, Some(999)), (Cold, Some(0))]);
+    for applied in 0..30 {
+        node.set_states([(Ready, None), (Cold, Some(applied))]);
+        node.step(true);
+        assert!(!node.is_ready);
+    }
+}
+
+#[test]
 fn the_wait_ends_without_progress_without_a_controller_and_at_the_deadline() {
     for (applied, has_controller, seconds) in
         [(Some(5), true, 10), (None, false, 10), (None, true, 150)]
