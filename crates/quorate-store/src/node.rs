@@ -394,7 +394,7 @@ impl StoreNode {
             return;
         };
         let next = self.now + PULSE_INTERVAL;
-        self.pulse = Some((next, work.begin(next, None)));
+        self.pulse = Some((next, work.begin(next, None, false)));
 
         let mut directories = Vec::from_iter(self.replicas.lock().watermarks.values().cloned());
         directories.retain(|file| !file.directory.has_failed());
@@ -547,7 +547,8 @@ impl StoreNode {
     fn start_job(&mut self, job: Job) {
         let topic = job.partition().map(|partition| partition.topic);
         let link = self.link.as_ref().filter(|_| !matches!(job, Job::State(..)));
-        let watched = link.map(|(work, _)| work.begin(self.now, topic));
+        let may_read = matches!(job, Job::Round(..) | Job::Scrub(_));
+        let watched = link.map(|(work, _)| work.begin(self.now, topic, may_read));
         self.outputs.push_back(StoreOutput::Run(StoreJob { job, began: self.now, watched }));
     }
 

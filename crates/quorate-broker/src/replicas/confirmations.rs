@@ -80,15 +80,11 @@ impl Confirmations {
         })
     }
 
-    /// Returns whether followers have just stalled, and whether the leader still waits.
-    pub(super) fn find_stall(
-        &self,
-        now: MonoTime,
-        sync_time: Duration,
-        isr: &SharedIsr,
-    ) -> (bool, bool) {
+    /// Removes the followers that have stalled, and returns whether the leader still waits.
+    pub(super) fn find_stall(&self, now: MonoTime, sync_time: Duration, isr: &SharedIsr) -> bool {
         isr.update(|isr| {
-            (isr.find_stall(now, sync_time, self.sent, |id| self.echo_of(id)), isr.is_waiting())
+            isr.find_stall(now, sync_time, self.sent, |id| self.echo_of(id));
+            isr.is_waiting()
         })
     }
 

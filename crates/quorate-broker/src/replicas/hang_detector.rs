@@ -39,8 +39,8 @@ pub struct StoreWork(Arc<Mutex<Unfinished>>);
 #[derive(Debug, Default)]
 struct Unfinished {
     count: u64,
-    /// The topic and the start of each piece, oldest first.
-    pieces: BTreeMap<u64, (Option<TopicId>, MonoTime)>,
+    /// The topic and the start of each piece, oldest first, and whether the piece reads.
+    pieces: BTreeMap<u64, (Option<TopicId>, MonoTime, bool)>,
     sync_time: Duration,
 }
 
@@ -50,10 +50,10 @@ pub struct WatchedWork(StoreWork, u64);
 
 impl StoreWork {
     /// Begins work for one topic, or work on which all topics depend.
-    pub fn begin(&self, now: MonoTime, topic: Option<TopicId>) -> WatchedWork {
+    pub fn begin(&self, now: MonoTime, topic: Option<TopicId>, may_read: bool) -> WatchedWork {
         let Unfinished { count, pieces, .. } = &mut *self.0.lock();
         *count += 1;
-        pieces.insert(*count, (topic, now));
+        pieces.insert(*count, (topic, now, may_read));
         WatchedWork(self.clone(), *count)
     }
 
@@ -64,8 +64,8 @@ impl StoreWork {
 
     fn older_than(&self, now: MonoTime, age: Duration) -> BTreeSet<Option<TopicId>> {
         let unfinished = self.0.lock();
-        let old = unfinished.pieces.values().take_while(|(_, began)| now.since(*began) >= age);
-        old.map(|(topic, _)| *topic).collect()
+        let old = unfinished.pieces.values().take_while(|(_, began, _)| now.since(*began) >= age);
+        old.map(|(topic, ..)| *topic).collect()
     }
 }
 
@@ -152,7 +152,11 @@ impl HangDetector {
             return Duration::ZERO;
         }
         let store = self.store.0.lock();
-        let ages = store.pieces.values().map(|(_, began)| now.since(*began));
+
+        // Only a leader reads much, so the times of the others say nothing about a slow read.
+        let ages = store.pieces.values().filter_map(|(_, began, may_read)| {
+            Some(now.since(*began)).filter(|age| !may_read || *age >= HANG_TIME)
+        });
         ages.fold(store.sync_time.max(self.metadata_delay), Duration::max)
     }
 }
@@ -177,9 +181,20 @@ mod tests {
     }
 
     #[test]
+    fn a_read_is_a_delay_only_once_it_hangs() {
+        let mut detector = HangDetector::default();
+        let _work = detector.store.begin(at(0), None, true);
+        let first = (0..60).find(|seconds| {
+            detector.tick(at(*seconds), Activity::Other);
+            !detector.disk_delay(at(*seconds)).is_zero()
+        });
+        assert_eq!(first, Some(30));
+    }
+
+    #[test]
     fn a_pause_of_the_process_is_no_delay_of_its_disk_unless_the_work_then_stays_unfinished() {
         let mut detector = HangDetector::default();
-        let _work = detector.store.begin(at(0), None);
+        let _work = detector.store.begin(at(0), None, false);
         assert_eq!(detector.disk_delay(at(5)), Duration::ZERO);
 
         let delays = [5, 7, 8].map(|seconds| {

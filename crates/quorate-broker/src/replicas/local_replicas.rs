@@ -377,7 +377,6 @@ impl LocalReplicas {
                     let output = change.map(|change| ReplicasOutput::ProposeIsr(partition, change));
                     self.table.outputs.extend(output);
                 }
-                Notification::FollowersStalled => self.store_monitor.on_stall(),
                 Notification::StateBehind(partition, end) => {
                     let isr = self.table.isr(partition);
                     isr.inspect(|isr| {

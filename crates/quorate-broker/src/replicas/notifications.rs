@@ -16,7 +16,6 @@ use crate::clean_shutdown::ClosedReplica;
 #[derive(Debug)]
 pub(super) enum Notification {
     IsrProposed(PartitionId),
-    FollowersStalled,
     /// The state of a leader cannot serve, and another one may, if it has applied more than this.
     StateBehind(PartitionId, Option<Offset>),
     MeasurementNeeded,

@@ -12,7 +12,6 @@ use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offse
 use super::checked_log::{CheckedLog, invalid_log};
 use super::confirmations::Confirmations;
 use super::log_reporter::LogDescription;
-use super::notifications::Notification;
 use super::write_budget::Append;
 use super::{
     AssignedReplica, EpochEnd, FetchedData, FollowedLeader, LeadershipCheck, LogEntry, LogPosition,
@@ -897,11 +896,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         let Ok(isr) = self.leader_isr(None) else {
             return false;
         };
-        let (has_stalled, is_waiting) = self.confirmations.find_stall(now, sync_time, &isr);
-        if has_stalled {
-            self.directory.notify(Notification::FollowersStalled);
-        }
-        is_waiting
+        self.confirmations.find_stall(now, sync_time, &isr)
     }
 
     fn leadership_check(&self, number: u64) -> LeadershipCheck {

@@ -18,17 +18,11 @@ const MAX_SUCCESSORS: usize = 4;
 pub(super) struct StoreMonitor {
     /// The offers that no heartbeat has carried yet. If one is lost, its replica repeats it.
     offers: BTreeMap<PartitionId, HandOver>,
-    /// Whether a running follower may be outside an ISR of this node for a stall.
-    has_stalls: bool,
     /// Whether the next heartbeat should not wait for its interval.
     has_news: bool,
 }
 
 impl StoreMonitor {
-    pub(super) fn on_stall(&mut self) {
-        self.has_stalls = true;
-    }
-
     /// Offers a leadership to the followers whose states keep up, and have applied more than `end`.
     pub(super) fn offer(&mut self, id: PartitionId, isr: &PartitionIsr, end: Option<Offset>) {
         let successors = isr.successors(end).into_iter().take(MAX_SUCCESSORS);
@@ -56,10 +50,9 @@ impl StoreMonitor {
         self.has_news = !self.offers.is_empty();
 
         let mut stalled = BTreeSet::new();
-        for isr in table.isrs().take_while(|_| self.has_stalls) {
+        for isr in table.isrs() {
             isr.update(|isr| stalled.extend(isr.stalled_followers().map(|id| id.0)));
         }
-        self.has_stalls = !stalled.is_empty();
         report.stalled_followers = stalled.into_iter().take(StoreReport::MAX_ITEMS).collect();
     }
 }

@@ -16,6 +16,10 @@ use quorate_types::{MonoTime, NodeId, Offset, TopicId, WallTime};
 use super::sessions::MAX_STORE_HEARTBEAT_AGE;
 use super::sickness::{PeerReport, Sickness, Symptoms};
 
+/// A node is not quick yet for so long after a delay. When a fault of all disks ends, an idle node
+/// reports its last slow sync until its next probe.
+const PEAK_DELAY_LIFETIME: Duration = Duration::from_secs(2);
+
 /// What the active controller has heard. A clone is cheap.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ReportedStores(im::OrdMap<NodeId, ReportedStore>);
@@ -33,6 +37,8 @@ pub(crate) struct ReportedStore {
     pub sickness: Option<Sickness>,
     received_at: MonoTime,
     disk_delay: Duration,
+    /// The longest recent delay, and when it was reported.
+    peak_delay: (Duration, MonoTime),
     unreachable: Vec<NodeId>,
     /// The last offset that the node has applied, and since when it has lacked later ones.
     applied: (Option<Offset>, MonoTime),
@@ -88,6 +94,9 @@ impl ReportedStores {
         let unreachable = report.unreachable.iter().take(StoreReport::MAX_ITEMS);
 
         let store = self.0.entry(node).or_default();
+        let disk_delay = Duration::from_millis(report.disk_delay_ms.max(0).unsigned_abs());
+        let (peak, at) = store.peak_delay;
+        let is_peak = disk_delay >= peak || received_at.since(at) > PEAK_DELAY_LIFETIME;
         *store = ReportedStore {
             stored_at: store.stored_at,
             damaged: damaged.collect(),
@@ -96,7 +105,8 @@ impl ReportedStores {
             states: states.collect(),
             sickness: store.sickness,
             received_at,
-            disk_delay: Duration::from_millis(report.disk_delay_ms.max(0).unsigned_abs()),
+            disk_delay,
+            peak_delay: if is_peak { (disk_delay, received_at) } else { (peak, at) },
             unreachable: unreachable.copied().map(NodeId).collect(),
             applied: store.applied,
             stalled_followers: followers.copied().map(NodeId).collect(),
@@ -134,7 +144,7 @@ impl ReportedStores {
             let store = self.get(id);
             let recent = store.filter(|it| now.since(it.received_at) <= MAX_STORE_HEARTBEAT_AGE);
             let misses_node = store.is_some_and(|store| store.unreachable.contains(&node));
-            let disk_delay = recent.map(|store| store.disk_delay);
+            let disk_delay = recent.map(|store| store.peak_delay.0);
             PeerReport { id, disk_delay, misses_node: misses_node.then(|| missed_by(id)) }
         };
         let peers = || {

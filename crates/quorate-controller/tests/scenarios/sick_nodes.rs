@@ -139,6 +139,18 @@ fn a_sick_node_loses_its_leadership_and_regains_none_until_its_disk_is_quick_aga
 }
 
 #[test]
+fn the_last_node_to_notice_the_end_of_a_common_fault_is_not_sick() {
+    let mut cluster = current_store(TestController::new());
+    let slow = StoreReport { disk_delay_ms: 6000, ..Default::default() };
+    [2, 3].into_iter().for_each(|id| _ = report(&mut cluster, id, &slow));
+    for _ in 0..4 {
+        report(&mut cluster, 1, &slow);
+        run(&mut cluster, &[2, 3], 500);
+    }
+    assert_eq!(cluster.partition_state("t"), "1 [1,2,3]");
+}
+
+#[test]
 fn a_node_that_applies_no_metadata_loses_its_leadership_and_delays_no_stop() {
     let mut cluster = current_store(TestController::new());
     let mut stale = cluster.heartbeat_request(1);

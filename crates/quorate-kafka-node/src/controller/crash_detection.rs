@@ -56,7 +56,7 @@ impl CrashDetector {
                     self.on_new_process(now, old.id);
                 }
             }
-            Request::Fetch(fetch) if self.is_watching() && !self.is_watched_connection(conn) => {
+            Request::Fetch(fetch) if !self.is_watched_connection(conn) => {
                 // A replica id has been authorized with the request.
                 let is_watched = |id| self.is_watched_broker(id);
                 let worker = || fetching_worker(context, view, events, is_watched);

@@ -272,10 +272,6 @@ impl CrashDetector {
         }
     }
 
-    pub(super) fn is_watching(&self) -> bool {
-        !self.brokers.is_empty()
-    }
-
     pub(super) fn is_watched_broker(&self, id: NodeId) -> bool {
         self.brokers.contains_key(&id)
     }
