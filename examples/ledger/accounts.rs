@@ -7,7 +7,9 @@ use bytes::Bytes;
 use quorate::store::{CheckpointJob, Entry, PartitionState};
 use serde::{Deserialize, Serialize};
 
+/// A state must stop at a field that only a later program knows, and not ignore it.
 #[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Transfer {
     /// A deposit comes from no account.
     pub from: Option<String>,
@@ -52,10 +54,7 @@ impl PartitionState for Accounts {
     }
 
     fn apply(&mut self, command: &Entry) -> io::Result<Bytes> {
-        let reply = match serde_json::from_slice(&command.data) {
-            Ok(transfer) => self.transfer(transfer),
-            Err(_) => Err("this is not a transfer".to_owned()),
-        };
+        let reply = self.transfer(serde_json::from_slice(&command.data)?);
         Ok(serde_json::to_vec(&reply)?.into())
     }
 

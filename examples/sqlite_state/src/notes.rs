@@ -40,9 +40,7 @@ impl PartitionState for Notes {
     /// A command is the text of a note, and the reply is its id. Clients send no SQL, because
     /// `random()` or `date('now')` would differ between the replicas.
     fn apply(&mut self, command: &Entry) -> io::Result<Bytes> {
-        let Ok(text) = str::from_utf8(&command.data) else {
-            return Ok("refused: a note is UTF-8".into());
-        };
+        let text = str::from_utf8(&command.data).map_err(io::Error::other)?;
         let insert = "INSERT INTO notes (written_at, text) VALUES (?1, ?2)";
         self.database.execute(insert, (command.time.0, text)).map_err(io::Error::other)?;
         Ok(self.database.last_insert_rowid().to_string().into())

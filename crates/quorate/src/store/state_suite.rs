@@ -15,15 +15,12 @@ use super::{Entry, PartitionState, Token, WriteId};
 /// The most points at which the suite takes a checkpoint, because each replays all commands.
 const MAX_CHECKPOINTS: usize = 16;
 
-/// Commands that no client should send, but any client can.
-const GARBAGE: [&[u8]; 3] = [b"", b"\0", b"\xff\xfe garbage"];
-
 /// The duty that a state has broken in a [`PartitionStateSuite`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StateViolation {
-    /// A method has returned an error or has panicked, perhaps for a command that is garbage.
-    #[error("{0}; a state must refuse a bad command with a reply, or its partition stops")]
+    /// A method has returned an error or has panicked.
+    #[error("{0}; a state must reply to each command that it can decode, or its partition stops")]
     Failed(String),
     /// Two states differ after the same commands.
     #[error("two states differ {0}; use no clock, no randomness and no order of a HashMap")]
@@ -36,7 +33,7 @@ pub enum StateViolation {
     DisturbedCheckpoint(String),
 }
 
-/// Tests a [`PartitionState`] with your commands, and with a few that are garbage. This type needs
+/// Tests a [`PartitionState`] with your commands. This type needs
 /// the feature `conformance`.
 ///
 /// The suite compares replies, and what your function sees of a state. So let that function return
@@ -58,8 +55,7 @@ impl<S: PartitionState, T: PartialEq + Debug> PartitionStateSuite<S, T> {
         commands: impl IntoIterator<Item = impl Into<Bytes>>,
         view: impl Fn(&S) -> T + 'static,
     ) -> PartitionStateSuite<S, T> {
-        let all = commands.into_iter().map(Into::into).chain(GARBAGE.map(Bytes::from_static));
-        let commands = all.zip(0..).map(|(data, number)| {
+        let commands = commands.into_iter().map(Into::into).zip(0..).map(|(data, number)| {
             let (writer, time) =
                 (Uuid::from_bytes([1; 16]), WallTime(1_800_000_000_000 + 1000 * number));
             let partition = PartitionId::new(TopicId(writer), 0);
@@ -84,7 +80,7 @@ impl<S: PartitionState, T: PartialEq + Debug> PartitionStateSuite<S, T> {
     /// # Errors
     /// The first duty that the state breaks.
     pub fn run(&self) -> Result<(), StateViolation> {
-        let step = self.commands.len().div_ceil(MAX_CHECKPOINTS);
+        let step = self.commands.len().div_ceil(MAX_CHECKPOINTS).max(1);
         let mut points = (0..self.commands.len()).step_by(step).chain([self.commands.len()]);
         catch_panic(|| points.try_for_each(|point| self.check(point)))
             .unwrap_or_else(|panic| Err(StateViolation::Failed(format!("the state has {panic}"))))

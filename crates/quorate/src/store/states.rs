@@ -40,11 +40,15 @@ pub trait PartitionState: Sized + Send + 'static {
 
     /// Executes a committed command, and returns its reply. The result may depend only on the state
     /// and on `command`: use [`Entry::time`] as your clock, and no randomness or order of a
-    /// `HashMap`. Refuse a bad command with a reply, because no command is ever skipped.
+    /// `HashMap`. If the state's rules forbid a command, such as an overdraft, say so in the reply.
     ///
     /// # Errors
-    /// Only for a fault of this machine. After an error or a panic, the store drops the state,
-    /// restores it, and applies the same command again.
+    /// For a fault of this machine, and for a command that you cannot decode wholly, even if only
+    /// one field is unknown. A newer program may have written that command, and a reply would make
+    /// this replica differ. So validate each command before you submit it.
+    ///
+    /// After an error or a panic, the store drops the state, restores it, and applies the same
+    /// command again. No command is ever skipped.
     fn apply(&mut self, command: &Entry) -> io::Result<Bytes>;
 
     /// Captures the state quickly, for example as a clone of a persistent map, because commands
