@@ -5,7 +5,7 @@
 //!
 //! | Level | Release | Allows |
 //! |---|---|---|
-//! | 1 | 0.4 | program levels without a manager; workers get no secrets |
+//! | 1 | 0.4 | program levels without a manager; workers get no secrets; receipts of states |
 //!
 //! Only a cluster with a store, a manager or shards uses the feature. Any other cluster never
 //! mentions it, and so can go back to Kafka's controllers.

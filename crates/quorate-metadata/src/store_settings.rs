@@ -12,7 +12,7 @@ use std::time::Duration;
 use quorate_config::{
     MIN_INSYNC_REPLICAS, Scope, UNCLEAN_LEADER_ELECTION, config_key, config_keys, java,
 };
-use quorate_types::NodeId;
+use quorate_types::{NodeId, Offset};
 
 use crate::watermarks::has_watermarks;
 use crate::{ConfigKind, ConfigResource, ConfigValues, MetadataImage};
@@ -32,6 +32,10 @@ pub const RETENTION_MS: &str = "retention.ms";
 
 /// While the cluster has this key with any value but `false`, no store trims its logs.
 pub const TRIMMING_PAUSED_CONFIG: &str = "quorate.store.trimming.paused";
+
+/// The differences between replies that an operator accepts for a topic, each as `INDEX@OFFSET`,
+/// with slashes between them. A difference that arises later has another offset, and stops again.
+pub const ACCEPTED_DIFFERENCES_CONFIG: &str = "quorate.store.accepted.differences";
 
 /// The keys that hold wherever they are set. A store syncs each entry, which meets any `flush.*`.
 const OBEYED_EVERYWHERE: [&str; 3] = [MIN_INSYNC_REPLICAS, "flush.messages", "flush.ms"];
@@ -69,6 +73,15 @@ impl StoreSettings {
             max_entry_bytes: max_entry_bytes.min(MAX_ENTRY_BYTES as u64) as usize,
         }
     }
+}
+
+/// The offsets that [`ACCEPTED_DIFFERENCES_CONFIG`] has for the partition with this index.
+pub fn accepted_differences(configs: &ConfigValues, index: i32) -> Vec<Offset> {
+    let prefix = format!("{index}@");
+    let items = configs.get(ACCEPTED_DIFFERENCES_CONFIG).into_iter().flat_map(|all| all.split('/'));
+    items
+        .filter_map(|item| Some(Offset(item.trim().strip_prefix(&prefix)?.parse().ok()?)))
+        .collect()
 }
 
 /// Whether the stores must keep all entries, because a retention may be outdated.

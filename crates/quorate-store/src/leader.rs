@@ -20,6 +20,7 @@ use quorate_types::{ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, WallTime};
 use crate::callers::StoreCaller;
 use crate::log::SegmentLog;
 use crate::messages::{Body, Fetch, Peer, memory_of};
+use crate::receipt::Receipt;
 use crate::requests::{MAX_ENTRY_BYTES, StoreError, StoreResponse, Token, WriteId};
 use crate::round::{Query, Round};
 use crate::state::Status;
@@ -64,7 +65,11 @@ pub(crate) struct Leader {
     /// The writes that are in the log, and wait for their commit.
     appended: Vec<(StoreCaller, Token)>,
     fetches: BTreeMap<NodeId, Fetch>,
-    /// When the followers learn a new high watermark, unless the next batch tells them first.
+    /// The latest receipt, and the followers that were sent it since their last fetch.
+    receipt: Option<Receipt>,
+    informed: BTreeSet<NodeId>,
+    /// When the followers learn a new high watermark or receipt, unless the next batch tells them
+    /// first.
     announce_at: Option<MonoTime>,
     /// The bytes that the log had appended at the last response to each follower.
     bytes_at_response: BTreeMap<NodeId, usize>,
@@ -89,6 +94,8 @@ impl Leader {
             queued: VecDeque::new(),
             appended: Vec::new(),
             fetches: BTreeMap::new(),
+            receipt: None,
+            informed: BTreeSet::new(),
             announce_at: None,
             bytes_at_response: BTreeMap::new(),
             began_at: None,
@@ -134,11 +141,12 @@ impl Leader {
                     self.progress.insert(follower, (offset, round.now));
                 }
                 fetch.needs_response |= !do_match;
+                self.informed.remove(&follower);
                 self.fetches.insert(follower, fetch);
             }
             Err(error) => {
                 self.fetches.remove(&follower);
-                refuse_fetch(fetch.request, error, round);
+                refuse_fetch(fetch.request, error, None, round);
             }
         }
     }
@@ -205,7 +213,7 @@ impl Leader {
     }
 
     /// Ends the epoch, and responds to everybody who waits.
-    pub(crate) fn stop(mut self, round: &mut Round) {
+    pub(crate) fn stop(mut self, log: &SegmentLog, round: &mut Round) {
         self.acknowledge_commits(round);
         for (caller, _) in self.appended {
             round.fail(&caller, StoreError::LeaderChanged);
@@ -214,7 +222,7 @@ impl Leader {
             round.fail(&write.caller, StoreError::NotLeader);
         }
         for fetch in self.fetches.into_values() {
-            refuse_fetch(fetch.request, ErrorCode::NotLeaderOrFollower, round);
+            refuse_fetch(fetch.request, ErrorCode::NotLeaderOrFollower, log.receipt(), round);
         }
     }
 
@@ -339,6 +347,13 @@ impl Leader {
         let high_watermark = self.isr.high_watermark();
         let appended_bytes = replica.log().appended_bytes();
         let is_announcing = self.announce_at.is_some_and(|at| at <= round.now);
+        if std::mem::replace(&mut self.receipt, replica.log().receipt()) != self.receipt {
+            self.informed.clear();
+        }
+        let is_behind = |fetch: &Fetch, informed: &BTreeSet<NodeId>| {
+            fetch.high_watermark < high_watermark
+                || (self.receipt.is_some() && !informed.contains(&fetch.request.follower))
+        };
 
         self.fetches.retain(|_, fetch| {
             let offset = fetch.request.offset;
@@ -349,13 +364,13 @@ impl Leader {
                 false => replica.log().end(),
             };
             let has_news =
-                offset < storable_end || (is_announcing && fetch.high_watermark < high_watermark);
+                offset < storable_end || (is_announcing && is_behind(fetch, &self.informed));
             if !has_news && !fetch.needs_response {
                 // A full member leaves the ISR when it repeats a fetch that entries have waited
                 // for.
                 let lacks_entries = offset < replica.log().end();
                 if lacks_entries {
-                    refuse_fetch(fetch.request, ErrorCode::KafkaStorageError, round);
+                    refuse_fetch(fetch.request, ErrorCode::KafkaStorageError, self.receipt, round);
                 }
                 return !lacks_entries;
             }
@@ -374,12 +389,12 @@ impl Leader {
             let added = appended_bytes.wrapping_sub(earlier.unwrap_or(appended_bytes));
             let min_bytes = (!is_recent).then(|| added.saturating_mul(2).min(MAX_COPY_BYTES));
             let keeps_waiting = respond(replica, fetch.request, storable_end, min_bytes, round);
+            self.informed.insert(fetch.request.follower);
             *fetch = Fetch { high_watermark, needs_response: false, ..*fetch };
             keeps_waiting
         });
 
-        let is_unannounced =
-            self.fetches.values().any(|fetch| fetch.high_watermark < high_watermark);
+        let is_unannounced = self.fetches.values().any(|fetch| is_behind(fetch, &self.informed));
         self.announce_at =
             is_unannounced.then(|| self.announce_at.unwrap_or(round.now + ANNOUNCE_DELAY));
         if let Some(at) = self.announce_at {
@@ -435,7 +450,7 @@ fn respond(
         entries.truncate(entries.partition_point(|entry| entry.end <= end));
     }
 
-    let mut history = Bytes::new();
+    let mut history = encode_receipt(replica.log().receipt());
     if matches!(result, Ok(FetchedData::Diverged { .. } | FetchedData::Trimmed { .. })) {
         match replica.call_log(|log| log.read_first_history()) {
             Ok(first) => history = first.encode().into(),
@@ -450,7 +465,20 @@ fn respond(
     keeps_waiting
 }
 
-pub(crate) fn refuse_fetch(request: ReplicaFetchRequest, error: ErrorCode, round: &mut Round) {
+pub(crate) fn refuse_fetch(
+    request: ReplicaFetchRequest,
+    error: ErrorCode,
+    receipt: Option<Receipt>,
+    round: &mut Round,
+) {
     let response = ReplicaFetchResponse { request, result: Err(error) };
-    round.send(Peer::Follower(request.follower), Body::Fetched(response, Bytes::new()), false);
+    round.send(
+        Peer::Follower(request.follower),
+        Body::Fetched(response, encode_receipt(receipt)),
+        false,
+    );
+}
+
+fn encode_receipt(receipt: Option<Receipt>) -> Bytes {
+    receipt.map(Receipt::encode).unwrap_or_default().into()
 }

@@ -28,6 +28,7 @@
 //! | `messages` | the protocol between the nodes |
 //! | `log` | stores the entries and the checkpoint, knows their epochs and writers, and removes them only with a proof |
 //! | `watermarks` | stores how far each log is committed, so that a log notices a loss |
+//! | `receipt` | the checksum of a state's replies |
 //! | `unreadable` | tells a lost block from a disk that cannot read for a while |
 //!
 //! [`PartitionReplica`](quorate_broker::replicas::PartitionReplica) makes all decisions about
@@ -70,7 +71,7 @@
 //! | the registry of the replicas | no |
 //! | a journal file's `writer`; the watermarks' `stored`; a segment's `synced_bytes` | yes |
 //! | a segment's `written` | yes |
-//! | a journal's `state`; a journal file's `contents`; a segment's `queue`; the watermarks' `table`; a replica's `next_role`; the turns; a task's result | no |
+//! | a journal's `state`; a journal file's `contents`; a segment's `queue`; the watermarks' `table`; a replica's `next_role`; the turns; a task's result and output | no |
 //!
 //! The broker's locks, such as those behind `StoreLink`, come after all of these.
 //!
@@ -118,6 +119,7 @@ mod messages;
 mod node;
 mod probes;
 mod reads;
+mod receipt;
 mod replica;
 mod requests;
 mod retention;

@@ -21,6 +21,7 @@ use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset};
 use crate::codec::{GetField, Malformed, PutField};
 use crate::epochs::Epochs;
 use crate::log::{Checkpoint, Supply};
+use crate::receipt::Receipt;
 
 /// The size of the largest frame.
 pub const MAX_MESSAGE_BYTES: usize = 16 << 20;
@@ -117,7 +118,8 @@ pub struct PeerMessage {
 pub(crate) enum Body {
     Fetch(Fetch),
     /// A response with the [history](crate::history) before the leader's start, if it names that
-    /// start. After a response without entries, the fetch keeps waiting.
+    /// start. Any other response can have the leader's receipt there, which 0.3 ignores. After a
+    /// response without entries, the fetch keeps waiting.
     Fetched(ReplicaFetchResponse, Bytes),
     /// The leader asks whether the follower still follows it in this epoch.
     Confirm(LeaderEpoch, u64),
@@ -172,6 +174,12 @@ impl Body {
             _ => 0,
         };
         OVERHEAD_BYTES + data_bytes
+    }
+
+    pub(crate) fn receipt(&self) -> Option<Receipt> {
+        let Body::Fetched(response, bytes) = self else { return None };
+        Receipt::decode(bytes)
+            .filter(|_| matches!(response.result, Ok(FetchedData::Entries { .. }) | Err(_)))
     }
 
     pub(crate) fn is_for_leader(&self) -> bool {

@@ -10,7 +10,7 @@ use quorate_broker::__private::store::{LogDescription, ReplicaAccess, StoreLink,
 use quorate_broker::replicas::{
     AssignedReplica, LeadershipCheck, PartitionReplica, ReplicaLog, ReplicaRole,
 };
-use quorate_metadata::__private::store_settings::StoreSettings;
+use quorate_metadata::__private::store_settings::{StoreSettings, accepted_differences};
 use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Offset};
 
@@ -49,7 +49,7 @@ impl Input {
         match self {
             Input::Request(caller, _) => round.fail(&caller, StoreError::NotLeader),
             Input::Message(_, Body::Fetch(fetch)) => {
-                refuse_fetch(fetch.request, ErrorCode::NotLeaderOrFollower, round);
+                refuse_fetch(fetch.request, ErrorCode::NotLeaderOrFollower, None, round);
             }
             Input::Message(from, Body::Supply(offset)) => refuse_supply(from, offset, round),
             Input::Message(..) | Input::Connected | Input::Synced(_) | Input::Failed(_) => {}
@@ -129,6 +129,12 @@ impl StoreReplica {
 
         let settings = StoreSettings::of_topic(&assigned.configs);
         self.max_entry_bytes = settings.max_entry_bytes;
+        if let Some(state) = &mut self.state {
+            state.accept_differences(accepted_differences(
+                &assigned.configs,
+                assigned.partition.index,
+            ));
+        }
         self.retention.configure(settings, self.state.is_some());
         let mut limits = self.retention.segment_limits();
         limits.bytes = limits.bytes.min(segment_bytes);
@@ -222,7 +228,7 @@ impl StoreReplica {
 
     fn set_role(&mut self, role: Role, round: &mut Round) {
         if let Role::Leader(leader) = std::mem::replace(&mut self.role, role) {
-            leader.stop(round);
+            leader.stop(self.replica.log(), round);
         }
         self.reads.refuse_unconfirmed(round);
         self.state.iter_mut().for_each(|state| state.take_queries(round));
@@ -405,6 +411,16 @@ impl StoreReplica {
             && !is_replica(*from)
         {
             return input.refuse(round);
+        }
+
+        // The last receipt of a leader can arrive after the next leader is known.
+        if let Input::Message(from, body) = &input
+            && let Some(receipt) = body.receipt()
+        {
+            let is_leader = matches!(&self.role, Role::Follower(own) if own.leader.id == *from);
+            if is_leader || is_replica(*from) {
+                self.replica.log_mut().store_receipt(receipt, is_leader);
+            }
         }
 
         match (input, &mut self.role) {

@@ -81,11 +81,6 @@ impl<T: Send + 'static> Task<T> {
         round.now.since(self.seen.1)
     }
 
-    /// The steps that the last [watch](Self::watch) has seen.
-    pub(crate) fn steps(&self) -> i64 {
-        self.seen.0.cast_signed()
-    }
-
     /// Ends the work at its next step, and drops its result in a job.
     pub(crate) fn cancel(self, round: &mut Round) {
         self.shared.0.is_cancelled.store(true, Ordering::Relaxed);

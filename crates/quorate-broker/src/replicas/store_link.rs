@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_metadata::__private::quorate_version;
 use quorate_metadata::__private::store_nodes::peers_of;
 use quorate_metadata::__private::watermarks::stored_generations;
 use quorate_metadata::{MetadataImage, PartitionId};
@@ -85,6 +86,11 @@ impl StoreLink<'_> {
             was_elsewhere: partition.directory(broker).is_some_and(|named| !here.contains(&named)),
             has_min_isr: partition.leader.is_some() && partition.isr.len() >= min_isr,
         }
+    }
+
+    /// Whether all nodes can read the checksums of replies.
+    pub fn has_receipts(self) -> bool {
+        quorate_version::is_finalized(&self.0.shared_with_store().image)
     }
 
     /// Takes the end of the node's lease for trimming.

@@ -1,13 +1,16 @@
 //! The keys that the configuration of a topic can have: Kafka's keys and user-defined keys.
 
 use quorate_config::{ConfigKey, ConfigType, Scope, config_key, config_keys};
+use quorate_metadata::__private::store_settings::ACCEPTED_DIFFERENCES_CONFIG;
 use quorate_placement::LabelPlacer;
 
 /// The limit of each of the placer's keys. The placer parses the rules in every call.
 const MAX_RULE_BYTES: usize = 512;
 
-/// The topic configuration keys: Kafka's keys, the keys of the [`LabelPlacer`], and any keys that
-/// were [added](Self::add).
+const MAX_DIFFERENCES_BYTES: usize = 8192;
+
+/// The topic configuration keys: Kafka's keys, the keys of the [`LabelPlacer`] and of a store, and
+/// any keys that were [added](Self::add).
 #[derive(Debug, Clone)]
 pub struct TopicConfigKeys {
     added: Vec<ConfigKey>,
@@ -15,15 +18,16 @@ pub struct TopicConfigKeys {
 
 impl Default for TopicConfigKeys {
     fn default() -> TopicConfigKeys {
-        let placement_keys = LabelPlacer::CONFIGS.map(|(name, _)| {
+        let of_placer = LabelPlacer::CONFIGS.into_iter().map(|(name, _)| (name, MAX_RULE_BYTES));
+        let own = of_placer.chain([(ACCEPTED_DIFFERENCES_CONFIG, MAX_DIFFERENCES_BYTES)]);
+        let own = own.map(|(name, max_bytes)| {
             // Internal keys are described only if they are set, so other topics have exactly
             // Kafka's keys.
-            let mut key =
-                ConfigKey::new(name, ConfigType::String).with_max_value_bytes(MAX_RULE_BYTES);
+            let mut key = ConfigKey::new(name, ConfigType::String).with_max_value_bytes(max_bytes);
             key.is_internal = true;
             key
         });
-        TopicConfigKeys { added: placement_keys.into() }
+        TopicConfigKeys { added: own.collect() }
     }
 }
 

@@ -43,9 +43,9 @@ use crate::health::{
     DurabilityScan, HealthReport, HealthRequest, MAX_EXAMPLES, MIN_INSYNC_REPLICAS, MetadataReport,
     Outage, PartitionScan, Problem, ProblemData, ProblemKind, VoterAddress, balancer_notes,
     balancer_problems, broker_problems, certificate_problems, default_min_isr, format_count,
-    lookup_problem, lost_log_problem, quorum_problems, refused_brokers_problem, scram_problem,
-    slow_controller_problems, split_brain_problem, storage_problems, unknown_voters_problem,
-    version_notes, wrong_address_problem,
+    last_state_problems, lookup_problem, lost_log_problem, quorum_problems,
+    refused_brokers_problem, scram_problem, slow_controller_problems, split_brain_problem,
+    storage_problems, unknown_voters_problem, version_notes, wrong_address_problem,
 };
 
 /// About 0.3 ms of work, or 3 ms if each partition is a topic with its own configuration.
@@ -421,8 +421,11 @@ impl CheckedNode<'_> {
             problem.partitions.examples.retain(|example| is_visible(&example.topic));
         }
         report.notes.extend(durability.iter().flat_map(|topics| topics.notes(is_visible)));
-        if request.without().is_none() {
-            let status = self.replica.engine.soft_state().map(|soft| soft.balancer.status());
+        let status = self.replica.engine.soft_state().map(|soft| soft.balancer.status());
+        if let Some(node) = request.without() {
+            let image = &self.published.image;
+            problems.extend(status.iter().flat_map(|it| last_state_problems(image, it, node)));
+        } else {
             let shows_names = authorizer.allows_cluster(AclOperation::ALTER);
             if !shows_names {
                 report.problems.iter_mut().for_each(|of_broker| of_broker.detail = None);

@@ -10,9 +10,10 @@ use quorate_metadata::PartitionId;
 use quorate_metadata::balancing::{
     BrokerMark, DISK_RESERVE_CONFIG, PAUSED_CONFIG, REBALANCE_CONFIG, REPLACE_AFTER_CONFIG,
 };
-use quorate_protocol::extensions::{LostEntries, StateProblem};
+use quorate_protocol::extensions::LostEntries;
 use quorate_types::{DiskSpace, NodeId, TopicId};
 
+use super::states::state_problem;
 use super::{MAX_EXAMPLES, Problem, ProblemKind, format_count, format_duration};
 
 /// The problems of a balancer whose last plan has failed, of a repair that needs an operator, and
@@ -97,9 +98,9 @@ pub fn balancer_problems(
         problems.push(with_topic(topic, problem));
     }
     let states = status.state_problems.iter();
-    let mut states = Vec::from_iter(
-        states.map(|&(node, id, problem)| with_topic(id.topic, state_problem(node, id, problem))),
-    );
+    let mut states = Vec::from_iter(states.map(|&(node, id, problem)| {
+        with_topic(id.topic, state_problem(status, node, id, problem))
+    }));
     states.sort_by_key(|problem| !problem.kind.is_critical());
     problems.extend(states.into_iter().take(MAX_EXAMPLES));
 
@@ -125,48 +126,6 @@ fn loss_problem(node: NodeId, entries: &LostEntries) -> Problem {
          to dismiss this problem, delete its file {id}.{from}-{end}-{last_epoch}.lost.stray"
     );
     Problem::new(ProblemKind::LostEntries, Some(node), summary)
-}
-
-fn state_problem(node: NodeId, id: PartitionId, problem: StateProblem) -> Problem {
-    use ProblemKind::{FailedState, SlowState};
-    let (kind, finding) = match problem {
-        StateProblem::Failed(Some(offset)) => (
-            FailedState,
-            format!(
-                "has failed at offset {offset}; the node's log has the error, so correct its program or its machine"
-            ),
-        ),
-        StateProblem::Failed(None) => {
-            (FailedState, "cannot be restored; the node's log has the error".to_owned())
-        }
-        StateProblem::Hung(offset) => {
-            let place =
-                offset.map_or("in its restore".into(), |at| format!("at or after offset {at}"));
-            (FailedState, format!("hangs {place}; correct the program, or restart the node"))
-        }
-        StateProblem::QuarantinedCheckpoint => (
-            FailedState,
-            format!(
-                "does not use the checkpoint {id}.checkpoint.*.stray, because its log lacks the entries \
-                 after that one; restore a newer checkpoint or the node's whole directory, and delete that file"
-            ),
-        ),
-        StateProblem::TooLarge => (
-            ProblemKind::FullBroker,
-            "grows too large for its disk, which also needs room for the next checkpoint; without that \
-             room it refuses all commands, also those that remove data; remove data now, give the node a \
-             larger disk or capacity, or move partitions to other nodes; the next checkpoint shows the new size"
-                .to_owned(),
-        ),
-        StateProblem::Restoring => (SlowState, "is being restored or copied".to_owned()),
-        StateProblem::FailedCheckpoint => (
-            SlowState,
-            "writes no checkpoint, so its log grows; the node's log has the error".to_owned(),
-        ),
-        _ => (SlowState, "is more than five seconds behind the commits".to_owned()),
-    };
-    let summary = format!("The state of the partition {id} on broker {node} {finding}");
-    Problem::new(kind, Some(node), summary)
 }
 
 fn sick_node_problem(id: NodeId, sickness: Sickness) -> Problem {

@@ -21,6 +21,7 @@ mod partitions;
 mod problem;
 mod shards;
 mod slow_controllers;
+mod states;
 mod store_settings;
 #[cfg(test)]
 mod tests;
@@ -53,6 +54,7 @@ pub use self::problem::{Problem, ProblemKind};
 pub(crate) use self::shards::ShardTimers;
 pub use self::shards::{OverdueShards, ShardHealth};
 pub use self::slow_controllers::{attribute_to_slow_controllers, slow_controller_problems};
+pub(crate) use self::states::last_state_problems;
 pub use self::versions::version_notes;
 
 /// A certificate is a problem this long before it expires.

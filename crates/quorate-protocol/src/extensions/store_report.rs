@@ -162,6 +162,10 @@ pub enum StateProblem {
     QuarantinedCheckpoint,
     /// The states of the directory will soon lack the room for a checkpoint. This is the largest.
     TooLarge,
+    /// The state has stopped, because its replies before this offset differ from a leader's.
+    Differs(Offset),
+    /// The state has [differed](Self::Differs) since its node has started, and runs again.
+    HasDiffered(Offset),
 }
 
 /// A [`StateProblem`] of one replica.
@@ -190,6 +194,8 @@ impl StateReport {
             StateProblem::FailedCheckpoint => (5, None),
             StateProblem::QuarantinedCheckpoint => (6, None),
             StateProblem::TooLarge => (7, None),
+            StateProblem::Differs(offset) => (8, Some(offset)),
+            StateProblem::HasDiffered(offset) => (9, Some(offset)),
         };
         let offset = offset.map_or(-1, |offset| offset.0);
         StateReport { topic_id, index, kind, offset, ..Default::default() }
@@ -206,6 +212,8 @@ impl StateReport {
             5 => Some(StateProblem::FailedCheckpoint),
             6 => Some(StateProblem::QuarantinedCheckpoint),
             7 => Some(StateProblem::TooLarge),
+            8 => offset.map(StateProblem::Differs),
+            9 => offset.map(StateProblem::HasDiffered),
             _ => None,
         }
     }

@@ -10,6 +10,7 @@
 //! | 12 | the position in the log |
 //! | 4, and so many | the [history](LogHistory) up to that position |
 //! | 4, and so many | the replies to recent commands |
+//! | 12, from version 2 on | the [checksum](Checksum) of all replies |
 //! | the rest | what the state has written |
 //!
 //! A checkpoint counts only while the log contains its position. So no crash between a change of
@@ -28,8 +29,10 @@ use super::{LogFile, LogFiles, LogSizes};
 use crate::codec::{GetField, PutField};
 use crate::history::LogHistory;
 use crate::io_errors::classify;
+use crate::receipt::Checksum;
 
-const FORMAT_VERSION: u16 = 1;
+/// Version 1 is written until the cluster has left 0.3 behind.
+const FORMAT_VERSION: u16 = 2;
 const PREFIX_BYTES: usize = 14;
 const BLOCK_BYTES: usize = 64 << 10;
 pub(super) const STORED_BLOCK_BYTES: u64 = BLOCK_BYTES as u64 + 4;
@@ -108,44 +111,50 @@ impl CheckpointFile {
         Ok(bytes)
     }
 
-    /// Returns the position, and a reader for what follows it.
+    /// Returns the version, the position, and a reader for what follows it.
     fn begin<'a>(
         &'a self,
         on_progress: OnProgress<'a>,
-    ) -> io::Result<(LogPosition, CheckpointReader<'a>)> {
+    ) -> io::Result<(u16, LogPosition, CheckpointReader<'a>)> {
         let (piece, block) = Default::default();
         let mut reader = CheckpointReader { file: self, on_progress, next: Some(0), piece, block };
         let mut prefix = &reader.read_field(PREFIX_BYTES)?[..];
 
         let version = prefix.get_u16();
-        if version != FORMAT_VERSION {
+        if !(1..=FORMAT_VERSION).contains(&version) {
             let text = format!(
-                "{}: it has the format {version}, and this release reads only {FORMAT_VERSION}; \
+                "{}: it has the format {version}, and this release reads only up to {FORMAT_VERSION}; \
                  start the release that has written it",
                 self.path.display()
             );
             return Err(io::Error::new(io::ErrorKind::Unsupported, text));
         }
         let position = prefix.get_position().map_err(|_| self.damage("its position is invalid"))?;
-        Ok((position, reader))
+        Ok((version, position, reader))
     }
 
     pub(super) fn read_position(&self) -> io::Result<LogPosition> {
-        Ok(self.begin(&|| Ok(()))?.0)
+        Ok(self.begin(&|| Ok(()))?.1)
     }
 
-    /// Returns the history and the replies, and a reader for the state's own bytes.
+    /// Returns the history, the replies with their checksum, and a reader for the state's own
+    /// bytes.
     pub(crate) fn read<'a>(
         &'a self,
         on_progress: OnProgress<'a>,
-    ) -> io::Result<(LogHistory, Bytes, CheckpointReader<'a>)> {
+    ) -> io::Result<(LogHistory, (Bytes, Option<Checksum>), CheckpointReader<'a>)> {
         // A trim relies on this read, so it must not come from the page cache.
         self.file.drop_cache();
-        let (position, mut reader) = self.begin(on_progress)?;
+        let (version, position, mut reader) = self.begin(on_progress)?;
         let history = LogHistory::decode(reader.read_sized()?).ok();
         let history = history.filter(|history| history.end() == position);
         let history = history.ok_or_else(|| self.damage("its history is invalid"))?;
-        Ok((history, reader.read_sized()?, reader))
+        let replies = reader.read_sized()?;
+        let checksum = (version > 1).then(|| reader.read_field(Checksum::BYTES)).transpose()?;
+        let checksum = checksum.map(|bytes| Checksum::decode(&bytes)).transpose();
+        let checksum =
+            checksum.map_err(|_| self.damage("its checksum of the replies is invalid"))?;
+        Ok((history, (replies, checksum), reader))
     }
 
     pub(crate) fn damage(&self, problem: &str) -> io::Error {
@@ -231,15 +240,16 @@ impl Draft {
     /// Writes a whole checkpoint.
     pub(crate) fn write(
         &mut self,
-        (history, replies): (&LogHistory, &[u8]),
+        (history, replies, of_replies): (&LogHistory, &[u8], Option<Checksum>),
         write_state: impl FnOnce(&mut dyn Write) -> io::Result<()>,
         on_progress: OnProgress<'_>,
     ) -> io::Result<()> {
         let mut header = Vec::new();
-        header.put_u16(FORMAT_VERSION);
+        header.put_u16(if of_replies.is_some() { FORMAT_VERSION } else { 1 });
         header.put_position(history.end());
         header.put_sized(&history.encode());
         header.put_sized(replies);
+        of_replies.inspect(|checksum| checksum.encode(&mut header));
 
         let checksum = self.file.seed;
         let mut writer =

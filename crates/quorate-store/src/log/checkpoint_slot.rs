@@ -15,6 +15,7 @@ use super::{
 };
 use crate::epochs::Epochs;
 use crate::io_errors::{catch_damage, classify, is_damage};
+use crate::receipt::Receipt;
 
 /// The checkpoint of one log, whether or not it fits that log.
 #[derive(Debug)]
@@ -96,6 +97,22 @@ impl SegmentLog {
     /// Whether the log has all entries after a position.
     pub(crate) fn continues(&self, position: LogPosition) -> bool {
         position.offset >= self.start().offset && self.history().epochs.contains(position)
+    }
+
+    /// The stored receipt, if the log contains its position.
+    pub(crate) fn receipt(&self) -> Option<Receipt> {
+        self.watermark.get().receipt.filter(|it| self.history().epochs.contains(it.position))
+    }
+
+    /// Stores a later receipt. The present leader can also correct the last one, after an operator
+    /// has accepted other replies.
+    pub(crate) fn store_receipt(&mut self, receipt: Receipt, is_of_leader: bool) {
+        let (end, known) = (Some(receipt.position.offset), self.receipt());
+        let known = known.map(|known| known.position.offset);
+        let is_news = end > known || (end == known && is_of_leader);
+        if is_news && end <= self.synced_end() && self.history().epochs.contains(receipt.position) {
+            self.watermark.update(|watermark| watermark.receipt = Some(receipt));
+        }
     }
 
     /// Whether a state can be built from the files of this replica.

@@ -211,8 +211,19 @@ impl Checkpoints {
         self.task = Some(task);
     }
 
-    /// Makes a checkpoint current once it is written and verified.
-    pub(super) fn install(&mut self, replica: &mut Replica, round: &mut Round) {
+    /// Makes a checkpoint current once it is written and verified, and the replies before its end
+    /// are confirmed.
+    pub(super) fn install(
+        &mut self,
+        replica: &mut Replica,
+        is_confirmed: impl Fn(Offset) -> bool,
+        round: &mut Round,
+    ) {
+        // The wait can last, so other replicas take the turn.
+        if self.verified.is_some() && !is_confirmed(self.captured_at) {
+            self.turn = None;
+            return;
+        }
         if self.verified.is_some() && !round.is_in_job() {
             return round.request_job();
         }

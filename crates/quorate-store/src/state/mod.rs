@@ -19,9 +19,13 @@
 //!    state again after a pause. A leader whose state has failed, lags or is being restored hands
 //!    over to the furthest in-sync follower that keeps up and has applied more.
 //! 7. **The user's code runs only in [tasks](crate::tasks).** Restores take turns, leaders first.
+//! 8. **A state must give the replies that a leader has given,** which its [receipts] show. A
+//!    follower installs its own checkpoint only after that comparison, because the trim behind a
+//!    wrong checkpoint would destroy the way back.
 
 mod checkpoints;
 mod lag;
+mod receipts;
 mod replies;
 mod running;
 mod status;
@@ -29,23 +33,27 @@ mod transfer;
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_broker::__private::store::{ReplicaAccess, StoreLink};
 use quorate_broker::replicas::{LogEntry, LogPosition, PartitionReplica, ReplicaLog};
 use quorate_metadata::PartitionId;
 use quorate_types::{Backoff, MonoTime, NodeId, Offset};
 
 use self::checkpoints::{Checkpoints, checkpoint_bytes};
-use self::running::{Captured, Failure, RestoreError, Restorer, Running};
+use self::receipts::{Finding, Receipts};
+use self::running::{Captured, Failure, Output, RestoreError, Restorer, Running};
 pub use self::status::StateProgress;
 pub(crate) use self::status::Status;
 use self::transfer::Transfer;
 use crate::log::{Checkpoint, SegmentLog};
 use crate::messages::{Body, Peer, Piece, PieceRequest, memory_of};
+use crate::receipt::Checksum;
 use crate::requests::StoreError;
-use crate::round::{Query, Response, Round};
+use crate::round::{POLL_INTERVAL, Query, Round};
 use crate::tasks::{MAX_SILENCE, Patience, Task};
 use crate::turns::{Activity, Turn, Turns};
 use crate::user_state::StateConfig;
@@ -59,6 +67,9 @@ const MAX_APPLY_DELAY: Duration = Duration::from_millis(500);
 
 /// Further entries wait in the log.
 const MAX_QUEUED_BYTES: usize = 1 << 20;
+
+/// How often the replies of a running task are sent.
+const OUTPUT_INTERVAL: Duration = Duration::from_millis(50);
 
 const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
 const SCRATCH_CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -89,12 +100,11 @@ enum Phase {
     /// The checkpoint is the one that was current when the task began.
     Restoring(Task<Result<Running, RestoreError>>, Option<Checkpoint>),
     Idle(Box<Running>),
-    Applying(Task<Applied>),
+    Applying(Task<Applied>, Arc<Mutex<Output>>),
 }
 
 /// The result of a task that has applied entries.
 struct Applied {
-    responses: Vec<Response>,
     result: Result<Box<Running>, Failure>,
     captured: Option<io::Result<Captured>>,
 }
@@ -118,6 +128,9 @@ pub(crate) struct ReplicaState {
     queries: Vec<Query>,
     piece_requests: Vec<(NodeId, PieceRequest)>,
     status: Status,
+    receipts: Receipts,
+    /// Whether no node of 0.3 runs any more, which could not read a checksum.
+    has_receipts: bool,
     checkpoints: Checkpoints,
     transfer: Option<Transfer>,
 }
@@ -148,6 +161,8 @@ impl ReplicaState {
             queries: Vec::new(),
             piece_requests: Vec::new(),
             status: Status::default(),
+            receipts: Receipts::default(),
+            has_receipts: false,
             checkpoints: Checkpoints::new(config),
             transfer: None,
         }
@@ -156,6 +171,14 @@ impl ReplicaState {
     /// How the state is doing, as of the last round.
     pub(crate) fn status(&self) -> &Status {
         &self.status
+    }
+
+    /// Takes the offsets of the differences that an operator has accepted.
+    pub(crate) fn accept_differences(&mut self, offsets: Vec<Offset>) {
+        if self.receipts.accepted != offsets {
+            self.receipts.accepted = offsets;
+            self.pause.reset();
+        }
     }
 
     /// Rule 3.
@@ -197,6 +220,7 @@ impl ReplicaState {
         role: RoleView,
         round: &mut Round,
     ) -> Offset {
+        self.has_receipts = self.has_receipts || StoreLink(replica.directory()).has_receipts();
         self.take_queries(round);
         self.serve_pieces(replica, round);
         self.copy_checkpoint(replica, role, round);
@@ -206,21 +230,38 @@ impl ReplicaState {
         let silence = self.poll_task(replica, round);
         self.check_position(replica.log(), round);
 
+        self.compare_replies(replica, role.is_leader, round);
         self.checkpoints.poll_task(round);
         if self.patience.gives_up(silence) {
             self.fail(self.applied, &io::Error::other("it makes no progress"), round);
         }
-        self.checkpoints.install(replica, round);
+
+        // Rule 8. A follower that is behind gets no receipts, and may have to trim.
+        let needs_receipt = self.has_receipts && role.has_commits && !role.is_leader;
+        self.checkpoints.install(
+            replica,
+            |end| !needs_receipt || self.receipts.has_passed(end),
+            round,
+        );
         self.begin_restore(replica, role, round);
         let end = role.committed.min(replica.log().synced_end().unwrap_or_default());
         self.take_entries(replica, end, round);
 
-        self.status.steps = if let Phase::Applying(task) = &self.phase { task.steps() } else { 0 };
+        let may_serve = self.receipts.may_serve(role.is_leader);
         self.status.is_hung = silence >= MAX_SILENCE;
         self.status.has_failed_checkpoint = self.checkpoints.has_failed();
-        self.status.update(replica, self.applied, end, role.has_commits, round);
+        self.status.update(
+            replica,
+            self.applied.filter(|_| may_serve),
+            end,
+            role.has_commits,
+            round,
+        );
         self.check_queries(replica.log(), role.is_leader, round);
         self.begin_apply(replica, role.is_leader, round);
+        if matches!(self.phase, Phase::Applying(..)) && !self.status.is_hung {
+            round.wake_at(round.now + OUTPUT_INTERVAL);
+        }
 
         // The entries of a replica that can only wait for a checkpoint must not keep that one out.
         let is_useless =
@@ -232,6 +273,26 @@ impl ReplicaState {
             limit
         } else {
             Offset::ZERO
+        }
+    }
+
+    fn compare_replies(&mut self, replica: &mut Replica, is_leader: bool, round: &mut Round) {
+        match self.receipts.compare(replica.log(), is_leader) {
+            Some(Finding::Differs(end)) => {
+                let cause = "its replies up to there differ from those that a leader has given";
+                self.fail(Some(end - 1), &io::Error::other(cause), round);
+                self.status.on_difference(end);
+            }
+            Some(Finding::NeedsCheckpoint) => {
+                self.checkpoints.on_requested(self.applied.unwrap_or_default());
+            }
+            None => {}
+        }
+
+        let serves = is_leader && self.applied.is_some() && self.receipts.may_serve(is_leader);
+        if serves && self.has_receipts && self.receipts.issue(replica.log_mut()) {
+            // The leader's next round announces the receipt, unless a batch carries it.
+            round.wake_at(round.now + POLL_INTERVAL);
         }
     }
 
@@ -250,10 +311,11 @@ impl ReplicaState {
             Phase::Missing => {}
             Phase::Restoring(task, _) => task.cancel(round),
             Phase::Idle(running) => round.discard(running),
-            Phase::Applying(task) => task.cancel(round),
+            Phase::Applying(task, _) => task.cancel(round),
         }
         (self.restore_turn, self.applied, self.apply_at) = (None, None, None);
         (self.queue, self.queued_bytes) = (Vec::new(), 0);
+        self.receipts.on_dropped();
         self.checkpoints.on_state_dropped(round);
     }
 
@@ -274,18 +336,28 @@ impl ReplicaState {
             Phase::Restoring(task, checkpoint) => match task.take_result() {
                 Some(result) => {
                     let is_current = *checkpoint == replica.log().checkpoint.get();
+                    if let Ok(running) = &result {
+                        let end = running.position().offset;
+                        self.receipts.on_restored(replica.log(), end, running.restored_checksum);
+                    }
                     self.on_restored(result, is_current.then(|| replica.log_mut()), round);
                     Duration::ZERO
                 }
                 None => task.watch(round),
             },
-            Phase::Applying(task) => match task.take_result() {
-                Some(applied) => {
+            Phase::Applying(task, output) => {
+                // A task that has ended adds nothing to its output.
+                let result = task.take_result();
+                let Output { responses, hashes } = std::mem::take(&mut *output.lock());
+                round.responses.extend(responses);
+                self.applied = Some(self.receipts.on_applied(&hashes));
+
+                let silence = if result.is_some() { Duration::ZERO } else { task.watch(round) };
+                if let Some(applied) = result {
                     self.on_applied(applied, round);
-                    Duration::ZERO
                 }
-                None => task.watch(round),
-            },
+                silence
+            }
         };
         if silence >= MAX_SILENCE {
             self.restore_turn = None;
@@ -319,11 +391,10 @@ impl ReplicaState {
     }
 
     fn on_applied(&mut self, applied: Applied, round: &mut Round) {
-        round.responses.extend(applied.responses);
         self.phase = Phase::Missing;
         match applied.result {
             Ok(running) => {
-                self.applied = Some(running.position().offset);
+                assert_eq!(self.applied, Some(running.position().offset), "a reply has no hash");
                 self.phase = Phase::Idle(running);
                 if !self.status.has_failed() {
                     self.pause.reset();
@@ -331,7 +402,14 @@ impl ReplicaState {
             }
             Err(Failure { offset, error }) => self.fail(Some(offset), &error, round),
         }
-        if let Some(captured) = applied.captured {
+        if let Some((mut captured, end)) = applied.captured.zip(self.applied) {
+            match &mut captured {
+                Ok(captured) if self.has_receipts => {
+                    captured.checksum = Some(self.receipts.checksum())
+                }
+                Ok(_) => self.receipts.begin(end, Checksum { origin: end, sum: 0 }),
+                Err(_) => {}
+            }
             self.checkpoints.on_captured(captured, &self.restorer, round);
         }
     }
@@ -414,7 +492,8 @@ impl ReplicaState {
         // The next leader has the reply sooner.
         let sends_writers_away = !is_leader && !self.status.is_warm();
         let can_be_served = |query: &Query| {
-            is_available || (self.applied.is_some() && query.position.offset <= self.taken.offset)
+            is_available
+                || (self.status.applied().is_some() && query.position.offset <= self.taken.offset)
         };
         self.queries.retain(|query| {
             let error = match () {
@@ -435,9 +514,11 @@ impl ReplicaState {
         }
         let end = self.taken.offset;
         let limits = (&self.restorer.config, &self.turns);
-        let capture_at = self.checkpoints.begin(replica, end, limits, round).then_some(round.wall);
-        let mut queries =
-            Vec::from_iter(self.queries.extract_if(.., |it| it.position.offset <= end));
+        let may_serve = self.receipts.may_serve(is_leader);
+        let captures = may_serve && self.checkpoints.begin(replica, end, limits, round);
+        let capture_at = captures.then_some(round.wall);
+        let is_served = |query: &mut Query| may_serve && query.position.offset <= end;
+        let mut queries = Vec::from_iter(self.queries.extract_if(.., is_served));
 
         let is_first = self.next_scratch_check == round.now;
         if queries.is_empty() && capture_at.is_none() && !is_first {
@@ -445,7 +526,8 @@ impl ReplicaState {
                 return;
             }
             let at = *self.apply_at.get_or_insert(round.now + MAX_APPLY_DELAY);
-            if !is_leader && round.now < at && self.queued_bytes < MAX_QUEUED_BYTES / 4 {
+            let may_wait = may_serve && !is_leader && self.queued_bytes < MAX_QUEUED_BYTES / 4;
+            if may_wait && round.now < at {
                 return round.wake_at(at);
             }
         }
@@ -461,18 +543,22 @@ impl ReplicaState {
             replica.log().sizes().clone()
         });
 
-        self.phase = Phase::Applying(Task::spawn(round, move |progress| {
-            let (mut queries, mut responses) = (VecDeque::from(queries), Vec::new());
-            let result = running.apply(&entries, &mut queries, &mut responses, progress);
+        let output = Arc::<Mutex<Output>>::default();
+        let of_replica = output.clone();
+        let task = Task::spawn(round, move |progress| {
+            let mut queries = VecDeque::from(queries);
+            let result = running.apply(&entries, &mut queries, &output, progress);
             let refusal = |query: Query| (query.caller.number(), Err(StoreError::StateUnavailable));
-            responses.extend(queries.into_iter().map(refusal));
+            let refusals = Vec::from_iter(queries.into_iter().map(refusal));
+            output.lock().responses.extend(refusals);
             sizes.inspect(|sizes| sizes.scratch.store(running.scratch_bytes(), Ordering::Relaxed));
 
             match result.and_then(|()| capture_at.map(|now| running.capture(now)).transpose()) {
-                Ok(captured) => Applied { responses, result: Ok(running), captured },
-                Err(failure) => Applied { responses, result: Err(failure), captured: None },
+                Ok(captured) => Applied { result: Ok(running), captured },
+                Err(failure) => Applied { result: Err(failure), captured: None },
             }
-        }));
+        });
+        self.phase = Phase::Applying(task, of_replica);
     }
 
     fn serve_pieces(&mut self, replica: &mut Replica, round: &mut Round) {
@@ -533,6 +619,9 @@ impl ReplicaState {
         }
 
         let saved = log.usable_checkpoint().unwrap_or_default().position.offset;
+        if let Some(end) = self.status.difference() {
+            return (saved < end).then_some(end);
+        }
         let own = saved.max(self.applied.unwrap_or_default());
         let is_worth_it =
             log.segments.bytes_from(own) > 2 * checkpoint_bytes(log, &self.restorer.config);

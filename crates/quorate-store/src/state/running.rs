@@ -5,6 +5,7 @@ use std::fmt;
 use std::io::{self, Read};
 use std::path::PathBuf;
 
+use parking_lot::Mutex;
 use quorate_broker::replicas::{LogEntry, LogPosition};
 use quorate_metadata::PartitionId;
 use quorate_types::{Offset, WallTime, catch_panic};
@@ -14,6 +15,7 @@ use crate::epochs::Epochs;
 use crate::history::LogHistory;
 use crate::io_errors::is_damage;
 use crate::log::{CheckpointFile, CheckpointFiles, Draft};
+use crate::receipt::{Checksum, hash_reply};
 use crate::requests::{Entry, StoreError, StoreResponse, Token};
 use crate::round::{Query, Response};
 use crate::tasks::Progress;
@@ -53,20 +55,21 @@ impl Restorer {
         file: Option<&CheckpointFile>,
         progress: &Progress,
     ) -> Result<Running, RestoreError> {
-        let build = |reader: Option<&mut dyn Read>, history, replies| {
+        let build = |reader: Option<&mut dyn Read>, history, replies, restored_checksum| {
             let state = call(|| self.config.factory.restore(&self.directory, reader));
             let state = Some(state.map_err(RestoreError::Other)?);
-            Ok(Running { partition: self.partition, state, history, replies })
+            Ok(Running { partition: self.partition, state, history, replies, restored_checksum })
         };
         let Some(file) = file else {
-            return build(None, LogHistory::default(), Replies::default());
+            return build(None, LogHistory::default(), Replies::default(), None);
         };
 
         let step = || progress.step();
-        let (history, replies, mut reader) = file.read(&step).map_err(RestoreError::of_file)?;
+        let (history, (replies, checksum), mut reader) =
+            file.read(&step).map_err(RestoreError::of_file)?;
         let replies = Replies::decode(replies)
             .map_err(|_| RestoreError::Damaged(file.damage("its replies are invalid")))?;
-        let running = build(Some(&mut reader), history, replies);
+        let running = build(Some(&mut reader), history, replies, checksum);
 
         // The state may have stopped early, or may have ignored or replaced an error of the file.
         io::copy(&mut reader, &mut io::sink()).map_err(RestoreError::of_file)?;
@@ -97,6 +100,16 @@ pub(super) struct Running {
     state: Option<Box<dyn AnyState>>,
     history: LogHistory,
     replies: Replies,
+    pub restored_checksum: Option<Checksum>,
+}
+
+/// What a task has produced so far. The replica takes it while the task runs, so that no reply
+/// waits for later commands.
+#[derive(Debug, Default)]
+pub(super) struct Output {
+    pub responses: Vec<Response>,
+    /// The hash of the reply to each entry.
+    pub hashes: Vec<u32>,
 }
 
 /// An error of a state, with the offset of the first command that it has not applied.
@@ -125,10 +138,10 @@ impl Running {
         &mut self,
         entries: &[LogEntry],
         queries: &mut VecDeque<Query>,
-        responses: &mut Vec<Response>,
+        output: &Mutex<Output>,
         progress: &Progress,
     ) -> Result<(), Failure> {
-        self.respond(queries, None, responses, progress);
+        self.respond(queries, None, output, progress);
         for entry in entries {
             let fail = |error| Failure { offset: entry.offset, error };
             assert_eq!(entry.offset, self.position().offset, "a state skips or repeats an entry");
@@ -147,7 +160,9 @@ impl Running {
             }
 
             self.history.apply(entry);
-            self.respond(queries, reply, responses, progress);
+            let hash = reply.as_ref().map_or(0, |reply| hash_reply(entry.offset, reply));
+            output.lock().hashes.push(hash);
+            self.respond(queries, reply, output, progress);
         }
         Ok(())
     }
@@ -157,7 +172,7 @@ impl Running {
         &mut self,
         queries: &mut VecDeque<Query>,
         reply: Option<bytes::Bytes>,
-        responses: &mut Vec<Response>,
+        output: &Mutex<Output>,
         progress: &Progress,
     ) {
         let end = self.position().offset;
@@ -176,7 +191,7 @@ impl Running {
                     reply.map(|reply| StoreResponse::Applied(token, reply))
                 }
             };
-            responses.push((query.caller.number(), result));
+            output.lock().responses.push((query.caller.number(), result));
         }
     }
 
@@ -197,7 +212,7 @@ impl Running {
 
         self.replies.expire(now);
         let (history, replies) = (self.history.clone(), self.replies.encode());
-        Ok(write.map(|write| Captured { history, replies, write }))
+        Ok(write.map(|write| Captured { history, replies, checksum: None, write }))
     }
 }
 
@@ -219,6 +234,7 @@ impl fmt::Debug for Running {
 pub(super) struct Captured {
     history: LogHistory,
     replies: Vec<u8>,
+    pub checksum: Option<Checksum>,
     write: CheckpointWriter,
 }
 
@@ -233,7 +249,8 @@ impl Captured {
         let draft = call(|| {
             progress.step()?;
             let mut draft = restorer.files.create_draft(number)?;
-            draft.write((&self.history, &self.replies), self.write, &|| progress.step())?;
+            let header = (&self.history, &self.replies[..], self.checksum);
+            draft.write(header, self.write, &|| progress.step())?;
             Ok(draft)
         })?;
         restorer.verify(draft, progress)

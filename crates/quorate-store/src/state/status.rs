@@ -26,6 +26,8 @@ pub struct StateProgress {
     pub applied: Option<Offset>,
     /// Whether the state has failed or hangs, and has not passed that command since.
     pub has_failed: bool,
+    /// Whether the state has given other replies than a leader since this node has started.
+    pub has_differed: bool,
     /// Whether the last attempt to write a checkpoint has failed.
     pub has_failed_checkpoint: bool,
     /// The end of the entries in the checkpoint, or 0 if there is none.
@@ -37,13 +39,14 @@ pub struct StateProgress {
 #[derive(Debug, Default)]
 pub(crate) struct Status {
     pub(super) is_hung: bool,
-    /// About how many further entries the running task has applied.
-    pub(super) steps: i64,
     pub(super) has_failed_checkpoint: bool,
     has_quarantined_checkpoint: bool,
     has_error: bool,
     /// The command at which the state has failed, or `None` if that was its restore.
     failed_at: Option<Offset>,
+    /// The receipt from which the state has last differed, and whether that is its present error.
+    differed_at: Option<Offset>,
+    is_different: bool,
     applied: Option<Offset>,
     committed: Offset,
     lag: Lag,
@@ -53,7 +56,17 @@ pub(crate) struct Status {
 
 impl Status {
     pub(super) fn on_failure(&mut self, offset: Option<Offset>) {
-        (self.has_error, self.failed_at) = (true, offset);
+        (self.has_error, self.failed_at, self.is_different) = (true, offset, false);
+    }
+
+    /// The last failure was a difference from the receipt at this offset.
+    pub(super) fn on_difference(&mut self, end: Offset) {
+        (self.differed_at, self.is_different) = (Some(end), true);
+    }
+
+    /// The offset of the receipt that stops the state.
+    pub(super) fn difference(&self) -> Option<Offset> {
+        self.differed_at.filter(|_| self.has_error && self.is_different)
     }
 
     pub(super) fn update(
@@ -86,8 +99,10 @@ impl Status {
             _ if self.has_quarantined_checkpoint && !self.is_hung && !has_failed_command => {
                 Some(StateProblem::QuarantinedCheckpoint)
             }
+            _ if let Some(end) = self.difference() => Some(StateProblem::Differs(end)),
             _ if self.has_error => Some(StateProblem::Failed(self.failed_at)),
             _ if self.is_hung => Some(StateProblem::Hung(self.applied)),
+            _ if let Some(end) = self.differed_at => Some(StateProblem::HasDiffered(end)),
             None if self.lag_time >= MAX_LAG => Some(StateProblem::Restoring),
             Some(_) if self.lag_time >= MAX_LAG => Some(StateProblem::Lagging),
             _ => self.has_failed_checkpoint.then_some(StateProblem::FailedCheckpoint),
@@ -131,12 +146,7 @@ impl Status {
             true if self.lag.is_warm() || self.has_failed() => StateReadiness::Ready,
             true => StateReadiness::Cold,
         };
-
-        // A state that is far behind works in long tasks, and a stopping leader must see it
-        // advance.
-        let steps = if readiness == StateReadiness::Cold { self.steps } else { 0 };
-        let applied = self.applied.filter(|_| !self.has_failed()).map(|end| end + steps);
-        FollowerState { readiness, applied }
+        FollowerState { readiness, applied: self.applied.filter(|_| !self.has_failed()) }
     }
 
     pub(crate) fn progress(&self, log: &SegmentLog) -> StateProgress {
@@ -144,6 +154,7 @@ impl Status {
         StateProgress {
             applied: self.applied,
             has_failed: self.has_failed(),
+            has_differed: self.differed_at.is_some(),
             has_failed_checkpoint: self.has_failed_checkpoint,
             checkpoint_end: checkpoint.position.offset,
             checkpoint_bytes: checkpoint.bytes,

@@ -2,7 +2,7 @@
 //!
 //! | Part | Fields |
 //! |---|---|
-//! | a page | the CRC-32C of the rest (4 bytes), which begins with the directory's id and the page's number; the format's version (2), the generation of the write (8), the number of pages (4), the scrub's position (36), the number of watermarks (4), the watermarks, zeros |
+//! | a page | the CRC-32C of the rest (4 bytes), which begins with the directory's id and the page's number; the format's version (2), the generation of the write (8), the number of pages (4), the scrub's position (36), the number of watermarks (4), the watermarks, the receipt of each (24) or zeros, zeros |
 //! | a watermark | the partition (20), the trust (1), the epoch in which it was in the ELR (4), the first segment (8), the time (8) and the position (12) of the kept files, the committed end (8), the number of epochs (4), each epoch with its first offset (12) |
 
 use std::io;
@@ -15,13 +15,14 @@ use quorate_types::{DirectoryId, LeaderEpoch, Offset, TopicId, Uuid, WallTime};
 
 use crate::codec::{GetField, Malformed, PutField};
 use crate::epochs::Epochs;
+use crate::receipt::Receipt;
 
 const FORMAT_VERSION: u16 = 1;
 pub(super) const PAGE_BYTES: usize = 4096;
 pub(super) const WATERMARKS_PER_PAGE: usize = 15;
 
-/// The number of epochs in a watermark.
-pub(crate) const MAX_EPOCHS: usize = 16;
+/// The number of epochs in a watermark. A page of 0.3 can have 16, and then has no receipts.
+pub(crate) const MAX_EPOCHS: usize = 15;
 
 /// What a replica stores outside its log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -38,6 +39,8 @@ pub(crate) struct Watermark {
     pub kept_since: Option<WallTime>,
     /// Those files are needless once the log has this position again, unless it is the default.
     pub kept_until: LogPosition,
+    /// The latest receipt of a leader.
+    pub receipt: Option<Receipt>,
 }
 
 /// The entries of one replica that the scrub has yet to read. Then it turns to the next partition.
@@ -83,6 +86,9 @@ impl Page {
             bytes.put_i64(watermark.kept_since.map_or(i64::MIN, |time| time.0));
             bytes.put_position(watermark.kept_until);
             watermark.committed.encode(&mut bytes);
+        }
+        for (_, watermark) in &self.watermarks {
+            bytes.extend(watermark.receipt.map_or(vec![0; Receipt::BYTES], Receipt::encode));
         }
         assert!(bytes.len() <= PAGE_BYTES, "the watermarks overflow their page");
         bytes.resize(PAGE_BYTES, 0);
@@ -130,12 +136,13 @@ fn decode_fields(bytes: &mut Bytes) -> Result<Page, Malformed> {
             kept_since: Some(bytes.try_get_i64()?).filter(|ms| *ms != i64::MIN).map(WallTime),
             kept_until: bytes.get_position()?,
             committed: Epochs::decode(bytes)?,
+            receipt: None,
         };
         let committed = watermark.committed.up_to(watermark.committed.end().offset, MAX_EPOCHS);
         Ok((partition, Watermark { committed, ..watermark }))
     };
 
-    let page = Page {
+    let mut page = Page {
         generation: bytes.get_offset()?.0,
         page_count: bytes.try_get_u32()? as usize,
         scrub: ScrubPosition {
@@ -145,5 +152,8 @@ fn decode_fields(bytes: &mut Bytes) -> Result<Page, Malformed> {
         },
         watermarks: bytes.get_list(get_watermark)?,
     };
+    for ((_, watermark), bytes) in page.watermarks.iter_mut().zip(bytes.chunks(Receipt::BYTES)) {
+        watermark.receipt = Receipt::decode(bytes);
+    }
     if page.watermarks.len() <= WATERMARKS_PER_PAGE { Ok(page) } else { Err(Malformed) }
 }

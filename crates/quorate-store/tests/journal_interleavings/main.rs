@@ -16,6 +16,8 @@ mod history;
 mod io_errors;
 #[path = "../../src/log/mod.rs"]
 mod log;
+#[path = "../../src/receipt.rs"]
+mod receipt;
 #[path = "../../src/requests.rs"]
 mod requests;
 #[path = "../../src/unreadable.rs"]
