@@ -25,6 +25,8 @@ use crate::requests::{MAX_ENTRY_BYTES, StoreError, StoreResponse, Token, WriteId
 use crate::round::{Query, Round};
 use crate::state::Status;
 use crate::tasks::MAX_SILENCE;
+use crate::user_state::Wake;
+use crate::wakes::{WAKE_WRITER, Wakes};
 use crate::writers::{encode_write, is_in_future};
 
 /// A batch is full once it has this size. Its last write can nearly double it.
@@ -80,6 +82,7 @@ pub(crate) struct Leader {
     has_state: bool,
     /// With a state: the end of each follower's log, and when that has last changed.
     progress: BTreeMap<NodeId, (Offset, MonoTime)>,
+    wakes: Wakes,
     has_kept_up: bool,
     next_offer: MonoTime,
     next_batch: MonoTime,
@@ -90,6 +93,7 @@ impl Leader {
         Leader {
             epoch: isr.leader_epoch(),
             epoch_start: isr.epoch_start(),
+            wakes: Wakes::new(isr.epoch_start()),
             isr,
             queued: VecDeque::new(),
             appended: Vec::new(),
@@ -120,6 +124,13 @@ impl Leader {
             _ if !self.needs_append(log, &write, round) => {}
             Some(error) => round.fail(&write.caller, error),
             None => self.queued.push_back(write),
+        }
+    }
+
+    /// Queues the command that the state asks for, if that is due.
+    pub(crate) fn on_wake(&mut self, wake: &(Offset, Wake), round: &mut Round) {
+        if let Some((caller, id)) = self.wakes.poll(wake, round) {
+            self.queued.push_back(PendingWrite { caller, id, data: wake.1.command.clone() });
         }
     }
 
@@ -280,11 +291,17 @@ impl Leader {
         match replica.append_all(entries) {
             Ok(entries) => {
                 assert_eq!(entries.len(), batch.len(), "each write has one entry");
-                let partition = round.partition;
-                let token = |offset| Token { partition, offset, epoch: self.epoch };
-                let waiters = batch.into_iter().zip(entries);
-                self.appended
-                    .extend(waiters.map(|(write, entry)| (write.caller, token(entry.offset))));
+                for (write, entry) in batch.into_iter().zip(entries) {
+                    if write.id.writer == WAKE_WRITER {
+                        self.wakes.on_appended(round.now, entry.end);
+                    }
+                    let token = Token {
+                        partition: round.partition,
+                        offset: entry.offset,
+                        epoch: self.epoch,
+                    };
+                    self.appended.push((write.caller, token));
+                }
             }
             Err(error) => {
                 let error = match error {

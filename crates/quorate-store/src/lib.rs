@@ -21,6 +21,7 @@
 //! | `retention` | removes the entries that are due |
 //! | `leader`, `follower`, `reads` | serve the writes, fetches and reads of that partition |
 //! | `state` | applies the entries to the user's state, and writes and copies its checkpoints |
+//! | `wakes` | submits the commands that a state asks for |
 //! | `mender` | exchanges the entries that damaged logs lack |
 //! | `tasks`, `turns` | run the user's code beside a replica, and queue its large work |
 //! | `round` | collects what one turn of a replica produces |
@@ -134,6 +135,7 @@ mod tests;
 mod turns;
 mod unreadable;
 mod user_state;
+mod wakes;
 mod watermarks;
 mod writers;
 
@@ -148,5 +150,5 @@ pub use requests::{
 };
 pub use state::StateProgress;
 pub use storage::{STATES_MARKER, StoreStorage};
-pub use user_state::{AnyState, CheckpointWriter, StateConfig, StateFactory, StateRead};
+pub use user_state::{AnyState, CheckpointWriter, StateConfig, StateFactory, StateRead, Wake};
 pub use writers::encode_write;

@@ -257,6 +257,9 @@ impl StoreReplica {
         let acknowledged = self.replica.high_watermark();
         match &mut self.role {
             Role::Leader(leader) => {
+                if let Some(wake) = self.state.as_ref().and_then(ReplicaState::wake) {
+                    leader.on_wake(wake, round);
+                }
                 leader.advance(&mut self.replica, self.sync_retry_at.is_some(), round);
                 self.reads.confirm(&mut self.replica, round);
             }
@@ -325,8 +328,14 @@ impl StoreReplica {
             round.wake_at(round.now);
         }
 
-        let before = state.status().of_follower(self.replica.log());
+        let (before, earlier_wake) =
+            (state.status().of_follower(self.replica.log()), state.wake().cloned());
         let limit = state.advance(&mut self.replica, role, round);
+        if leader.is_some() && state.wake().is_some_and(|wake| Some(wake) != earlier_wake.as_ref())
+        {
+            round.wake_at(round.now);
+        }
+
         let status = state.status();
         if let Some(follower) =
             follower.filter(|_| status.of_follower(self.replica.log()) != before)

@@ -8,11 +8,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_types::WallTime;
 
 use crate::requests::Entry;
 
 /// Writes a state as it was when this value was made.
 pub type CheckpointWriter = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
+
+/// A command that a state wants to get at a certain time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Wake {
+    /// The earliest [`Entry::time`] of the command.
+    pub time: WallTime,
+    /// The command.
+    pub command: Bytes,
+}
+
+impl Wake {
+    /// Asks for `command` at `time`, or at once if that time has passed.
+    pub fn new(time: WallTime, command: impl Into<Bytes>) -> Wake {
+        Wake { time, command: command.into() }
+    }
+}
 
 /// The state of one replica. The core calls it only in jobs, and contains its panics.
 pub trait AnyState: Any + Send {
@@ -21,6 +39,11 @@ pub trait AnyState: Any + Send {
 
     /// Captures the state. The next call comes only after the result has run or was dropped.
     fn checkpoint(&mut self) -> io::Result<CheckpointWriter>;
+
+    /// The command that the leader is to submit next.
+    fn next_wake(&self) -> Option<Wake> {
+        None
+    }
 
     /// The size of the state's own files.
     fn scratch_bytes(&self) -> u64 {

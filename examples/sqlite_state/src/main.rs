@@ -6,9 +6,7 @@ mod notes;
 use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
-use quorate::client::Client;
-use quorate::protocol::messages::CreateTopicsRequest;
-use quorate::protocol::messages::create_topics::CreatableTopic;
+use quorate::admin::{AdminClient, TopicSpec};
 use quorate::routing::{Retry, Routes};
 use quorate::store::{Freshness, States, StoreConfig, WriteIds};
 use quorate::{BrokerSpec, ControllerSpec, NodeId};
@@ -31,11 +29,7 @@ async fn main() -> anyhow::Result<()> {
         brokers.insert(id, broker);
     }
 
-    let name = "tenants".to_owned();
-    let topic =
-        CreatableTopic { name, num_partitions: 4, replication_factor: 3, ..Default::default() };
-    let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
-    Client::connect(&controllers).await?.send_to_controller(&request).await?;
+    AdminClient::new(&controllers)?.create_topic(TopicSpec::new("tenants", 4, 3)).await?;
 
     let routes = Routes::follow(&controllers).await?;
     let tenant = routes.owner("tenants", 0).await?;

@@ -65,6 +65,12 @@ impl TopicSpec {
     }
 }
 
+impl From<TopicSpec> for CreatableTopic {
+    fn from(spec: TopicSpec) -> CreatableTopic {
+        spec.0
+    }
+}
+
 /// The transaction of one request or tick of a [`Manager`](super::Manager). The manager sees its
 /// own changes immediately. Other readers see all of the changes or none.
 ///

@@ -56,7 +56,7 @@ use crate::requests::StoreError;
 use crate::round::{POLL_INTERVAL, Query, Round};
 use crate::tasks::{MAX_SILENCE, Patience, Task};
 use crate::turns::{Activity, Turn, Turns};
-use crate::user_state::StateConfig;
+use crate::user_state::{StateConfig, Wake};
 use crate::writers::time_of_write;
 
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -106,6 +106,7 @@ enum Phase {
 /// The result of a task that has applied entries.
 struct Applied {
     result: Result<Box<Running>, Failure>,
+    wake: Option<Wake>,
     captured: Option<io::Result<Captured>>,
 }
 
@@ -127,6 +128,8 @@ pub(crate) struct ReplicaState {
     next_scratch_check: MonoTime,
     queries: Vec<Query>,
     piece_requests: Vec<(NodeId, PieceRequest)>,
+    /// What the state has last asked for, and the end of what it had applied then.
+    wake: Option<(Offset, Wake)>,
     status: Status,
     receipts: Receipts,
     /// Whether no node of 0.3 runs any more, which could not read a checksum.
@@ -160,6 +163,7 @@ impl ReplicaState {
             next_scratch_check: MonoTime::ZERO,
             queries: Vec::new(),
             piece_requests: Vec::new(),
+            wake: None,
             status: Status::default(),
             receipts: Receipts::default(),
             has_receipts: false,
@@ -171,6 +175,11 @@ impl ReplicaState {
     /// How the state is doing, as of the last round.
     pub(crate) fn status(&self) -> &Status {
         &self.status
+    }
+
+    /// What a state that serves asks for, and the end of what it had applied then.
+    pub(crate) fn wake(&self) -> Option<&(Offset, Wake)> {
+        self.wake.as_ref().filter(|_| self.status.applied().is_some())
     }
 
     /// Takes the offsets of the differences that an operator has accepted.
@@ -314,7 +323,7 @@ impl ReplicaState {
             Phase::Applying(task, _) => task.cancel(round),
         }
         (self.restore_turn, self.applied, self.apply_at) = (None, None, None);
-        (self.queue, self.queued_bytes) = (Vec::new(), 0);
+        (self.queue, self.queued_bytes, self.wake) = (Vec::new(), 0, None);
         self.receipts.on_dropped();
         self.checkpoints.on_state_dropped(round);
     }
@@ -395,6 +404,7 @@ impl ReplicaState {
         match applied.result {
             Ok(running) => {
                 assert_eq!(self.applied, Some(running.position().offset), "a reply has no hash");
+                self.wake = self.applied.zip(applied.wake);
                 self.phase = Phase::Idle(running);
                 if !self.status.has_failed() {
                     self.pause.reset();
@@ -553,9 +563,13 @@ impl ReplicaState {
             output.lock().responses.extend(refusals);
             sizes.inspect(|sizes| sizes.scratch.store(running.scratch_bytes(), Ordering::Relaxed));
 
-            match result.and_then(|()| capture_at.map(|now| running.capture(now)).transpose()) {
-                Ok(captured) => Applied { result: Ok(running), captured },
-                Err(failure) => Applied { result: Err(failure), captured: None },
+            let result = result.and_then(|()| {
+                let captured = capture_at.map(|now| running.capture(now)).transpose()?;
+                Ok((running.next_wake()?, captured))
+            });
+            match result {
+                Ok((wake, captured)) => Applied { result: Ok(running), wake, captured },
+                Err(failure) => Applied { result: Err(failure), wake: None, captured: None },
             }
         });
         self.phase = Phase::Applying(task, of_replica);

@@ -16,10 +16,10 @@ use crate::history::LogHistory;
 use crate::io_errors::is_damage;
 use crate::log::{CheckpointFile, CheckpointFiles, Draft};
 use crate::receipt::{Checksum, hash_reply};
-use crate::requests::{Entry, StoreError, StoreResponse, Token};
+use crate::requests::{Entry, MAX_ENTRY_BYTES, StoreError, StoreResponse, Token};
 use crate::round::{Query, Response};
 use crate::tasks::Progress;
-use crate::user_state::{AnyState, CheckpointWriter, StateConfig};
+use crate::user_state::{AnyState, CheckpointWriter, StateConfig, Wake};
 
 /// Contains a panic of the user's code.
 fn call<T>(code: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
@@ -202,6 +202,16 @@ impl Running {
 
     fn last_write(&self) -> Option<Token> {
         self.history.writers.last_write().map(|(offset, _)| self.token(offset))
+    }
+
+    pub(super) fn next_wake(&mut self) -> Result<Option<Wake>, Failure> {
+        let wake = call(|| match self.state().next_wake() {
+            Some(wake) if wake.command.len() > MAX_ENTRY_BYTES => {
+                Err(io::Error::other("the command of its wake is larger than an entry may be"))
+            }
+            wake => Ok(wake),
+        });
+        wake.map_err(|error| Failure { offset: self.position().offset, error })
     }
 
     /// An error only fails this checkpoint, but a panic may have left the state half changed.

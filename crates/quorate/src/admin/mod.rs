@@ -32,12 +32,14 @@
 mod brokers;
 mod leader_transfer;
 mod shards;
+mod topics;
 
 use std::path::Path;
 use std::time::Duration;
 
 use quorate_client::ClientError;
 use quorate_controller::ApiError;
+pub use quorate_controller::manager::TopicSpec;
 use quorate_kafka_node::error_text;
 use quorate_metadata::MetadataImage;
 use quorate_protocol::messages::{ApiKey, ApiRequest, ApiVersionsRequest, ApiVersionsResponse};

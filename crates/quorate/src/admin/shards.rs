@@ -2,22 +2,19 @@
 //! election.
 
 use quorate_controller::ApiError;
-use quorate_controller::manager::is_transient;
 use quorate_metadata::shards::{SINGLE_OWNER_CONFIG, ShardPhase};
 use quorate_metadata::{ConfigKind, MetadataImage, PartitionId, Topic};
 use quorate_protocol::messages::alter_partition_reassignments::{
     ReassignablePartition, ReassignableTopic,
 };
-use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
 use quorate_protocol::messages::describe_configs::DescribeConfigsResource;
 use quorate_protocol::messages::elect_leaders::TopicPartitions;
 use quorate_protocol::messages::{
-    AlterPartitionReassignmentsRequest, ApiKey, CreateTopicsRequest, CreateTopicsResponse,
-    DescribeConfigsRequest, ElectLeadersRequest,
+    AlterPartitionReassignmentsRequest, ApiKey, DescribeConfigsRequest, ElectLeadersRequest,
 };
 use quorate_types::{ErrorCode, NodeId};
 
-use super::{AdminClient, AdminError, check_error};
+use super::{AdminClient, AdminError, TopicSpec, check_error};
 
 /// The type of election with which the controller gives an unowned shard to a worker.
 const UNCLEAN_ELECTION: i8 = 1;
@@ -29,7 +26,7 @@ const TOPICS_PER_REQUEST: usize = 1_000;
 impl AdminClient {
     /// Creates a single-owner topic with up to about 10,000 shards. The call needs Create on the
     /// topic or on the cluster. A manager uses
-    /// [`TopicSpec::single_owner`](quorate_controller::manager::TopicSpec::single_owner) instead.
+    /// [`TopicSpec::single_owner`] instead.
     ///
     /// # Errors
     /// [`AdminError::Refused`] with `TOPIC_ALREADY_EXISTS` can also follow an attempt whose
@@ -40,32 +37,7 @@ impl AdminClient {
         name: &str,
         shard_count: i32,
     ) -> Result<(), AdminError> {
-        let single_owner = CreatableTopicConfig {
-            name: SINGLE_OWNER_CONFIG.to_owned(),
-            value: Some("true".to_owned()),
-            ..Default::default()
-        };
-        let topic = CreatableTopic {
-            name: name.to_owned(),
-            num_partitions: shard_count,
-            replication_factor: 1,
-            configs: vec![single_owner],
-            ..Default::default()
-        };
-        let request = CreateTopicsRequest {
-            topics: vec![topic],
-            timeout_ms: self.timeout_ms(),
-            ..Default::default()
-        };
-
-        let should_retry = |response: &CreateTopicsResponse| {
-            response.topics.iter().any(|topic| is_transient(topic.error_code))
-        };
-        let response = self.inner.client.send_with_retries(&request, should_retry).await?;
-        let Some(result) = response.topics.first() else {
-            return Err(AdminError::IncompleteResponse { api: ApiKey::CreateTopics });
-        };
-        Ok(check_error(result.error_code, &result.error_message)?)
+        self.create_topic(TopicSpec::single_owner(name, shard_count)).await
     }
 
     /// Starts to move a shard: the target worker prepares, the current owner closes the shard, and

@@ -60,6 +60,7 @@ mod start;
 #[cfg(feature = "conformance")]
 mod state_suite;
 mod states;
+mod waiters;
 mod write_ids;
 
 use std::fmt;
@@ -71,7 +72,8 @@ use bytes::Bytes;
 use quorate_metadata::PartitionId;
 #[doc(inline)]
 pub use quorate_store::{
-    Entry, Freshness, MAX_ENTRY_BYTES, ReplicaProgress, StateProgress, StoreError, Token, WriteId,
+    Entry, Freshness, MAX_ENTRY_BYTES, ReplicaProgress, StateProgress, StoreError, Token, Wake,
+    WriteId,
 };
 use quorate_store::{HostedReplicas, StoreCaller, StoreRequest, StoreResponse};
 use quorate_types::Offset;

@@ -1,5 +1,6 @@
 //! Gives each state a directory for its own files, and hides its type from the store's core.
 
+use std::cell::RefCell;
 use std::fs;
 use std::io::{self, Read, Write};
 use std::marker::PhantomData;
@@ -8,9 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use quorate_store::{AnyState, CheckpointWriter, Entry, StateFactory};
+use quorate_store::{AnyState, CheckpointWriter, Entry, StateFactory, Wake};
 
 use super::PartitionState;
+use super::waiters::Waiters;
 
 /// The name, in a log directory, of the directory with one subdirectory for each state.
 pub(super) const SCRATCH: &str = "scratch";
@@ -32,6 +34,7 @@ pub(super) struct WithScratch<S> {
     /// The state closes its files before they are deleted.
     pub state: S,
     scratch: Arc<Scratch>,
+    pub waiters: RefCell<Waiters<S>>,
 }
 
 impl<S: PartitionState> WithScratch<S> {
@@ -45,13 +48,20 @@ impl<S: PartitionState> WithScratch<S> {
         std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
         builder.recursive(true).create(&scratch.0)?;
 
-        Ok(WithScratch { state: S::restore(&scratch.0, checkpoint)?, scratch })
+        let state = S::restore(&scratch.0, checkpoint)?;
+        Ok(WithScratch { state, scratch, waiters: Waiters::new().into() })
     }
 }
 
 impl<S: PartitionState> AnyState for WithScratch<S> {
     fn apply(&mut self, command: &Entry) -> io::Result<Bytes> {
-        self.state.apply(command)
+        let reply = self.state.apply(command)?;
+        self.waiters.get_mut().notify(self.state.take_changed_keys(), &self.state, command.token);
+        Ok(reply)
+    }
+
+    fn next_wake(&self) -> Option<Wake> {
+        self.state.next_wake()
     }
 
     fn checkpoint(&mut self) -> io::Result<CheckpointWriter> {

@@ -6,17 +6,25 @@ use std::io::{self, Read, Write};
 use std::marker::PhantomData;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_metadata::PartitionId;
 use quorate_runtime::StartError;
 use quorate_store::{AnyState, StateConfig, StateRead, StoreRequest, StoreResponse};
+use quorate_types::Offset;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::scratch::{Factory, WithScratch};
 use super::start::start_boxed;
-use super::{Entry, Freshness, ReplicaProgress, Store, StoreConfig, StoreError, Token, WriteId};
+use super::{
+    Entry, Freshness, ReplicaProgress, Store, StoreConfig, StoreError, Token, Wake, WriteId,
+};
 use crate::{BrokerSpec, RunningBroker};
+
+/// A replica that is cut off would keep its waiters for ever.
+const MAX_WAIT: Duration = Duration::from_secs(8);
 
 /// The state of one replica: the result of all commands of its partition, in their order.
 ///
@@ -58,6 +66,22 @@ pub trait PartitionState: Sized + Send + 'static {
     /// # Errors
     /// The log then keeps its entries until a later checkpoint succeeds.
     fn checkpoint(&mut self) -> io::Result<impl CheckpointJob + use<Self>>;
+
+    /// The command that the state wants to get next, and when, for example to end a lease. The
+    /// store asks after it has applied commands, and the leader submits the command at that time.
+    ///
+    /// The state keeps asking until a command changes its answer, so no failover loses a wake. A
+    /// command may arrive although the state no longer needs it, so compare [`Entry::time`] with
+    /// what is due. A state gets at most 100 wakes a second.
+    fn next_wake(&self) -> Option<Wake> {
+        None
+    }
+
+    /// The keys whose [waiters](States::wait) should look at the state again. The store calls this
+    /// method after each command.
+    fn take_changed_keys(&mut self) -> Vec<Bytes> {
+        Vec::new()
+    }
 }
 
 /// A closure that writes a captured [state](PartitionState). The writer is buffered.
@@ -73,11 +97,11 @@ impl<F: FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static> CheckpointJob
 /// use std::path::Path;
 ///
 /// use bytes::Bytes;
+/// use quorate::admin::{AdminClient, TopicSpec};
 /// use quorate::routing::{Retry, Routes};
 /// use quorate::store::{CheckpointJob, Entry, Freshness, PartitionState, States};
 /// use quorate::store::{StoreConfig, WriteIds};
 /// use quorate::{BrokerSpec, ControllerSpec, NodeId};
-/// # use quorate::protocol::messages::{CreateTopicsRequest, create_topics::CreatableTopic};
 ///
 /// struct Counter(u64);
 ///
@@ -107,11 +131,7 @@ impl<F: FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static> CheckpointJob
 /// # let controllers = controller.address().to_string();
 /// let spec = BrokerSpec::new(NodeId(11), data.join("11"), &controllers)?.with_address("me:7311");
 /// let (states, broker) = States::<Counter>::start(spec, StoreConfig::new("127.0.0.1:0")?).await?;
-/// # let topic = CreatableTopic {
-/// #     name: "visits".into(), num_partitions: 1, replication_factor: 1, ..Default::default()
-/// # };
-/// # let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
-/// # quorate::client::Client::connect(&controllers).await?.send_to_controller(&request).await?;
+/// AdminClient::new(&controllers)?.create_topic(TopicSpec::new("visits", 1, 1)).await?;
 ///
 /// let routes = Routes::follow(&controllers).await?;
 /// let id = WriteIds::new().next_id();
@@ -182,10 +202,68 @@ impl<S: PartitionState> States<S> {
         freshness: Freshness,
         read: impl FnOnce(&S) -> T + Send + 'static,
     ) -> Result<(Option<Token>, T), StoreError> {
+        self.read_with_waiters(partition, freshness, |state| read(&state.state)).await
+    }
+
+    /// Like [`read`](Self::read), but if `find` yields nothing, calls it again after later commands
+    /// until it does. The result is `None` after about eight seconds, so call again.
+    ///
+    /// With a `key`, `find` runs only after the commands that [name that
+    /// key](PartitionState::take_changed_keys), so idle callers cost nothing. Without a key, it
+    /// runs after every command. Wait at the leader, because a follower applies its commands up to
+    /// half a second later.
+    ///
+    /// # Errors
+    /// As [`read`](Self::read).
+    pub async fn wait<T: Send + 'static>(
+        &self,
+        partition: PartitionId,
+        freshness: Freshness,
+        key: Option<&[u8]>,
+        mut find: impl FnMut(&S) -> Option<T> + Send + 'static,
+    ) -> Result<(Option<Token>, Option<T>), StoreError> {
+        let (sender, later) = oneshot::channel();
+        let key = key.map(Bytes::copy_from_slice);
+        let first = self.read_with_waiters(partition, freshness, move |state| {
+            if let Some(found) = find(&state.state) {
+                return Some(found);
+            }
+            let mut sender = Some(sender);
+            let waiter = move |change: Option<(&S, Token)>| {
+                if let Some((state, token)) = change
+                    && let Some(found) =
+                        panic::catch_unwind(AssertUnwindSafe(|| find(state))).transpose()
+                {
+                    sender.take().map(|sender| sender.send((token, found)));
+                }
+                sender.as_ref().is_some_and(|sender| !sender.is_closed())
+            };
+            state.waiters.borrow_mut().add(key, Box::new(waiter));
+            None
+        });
+
+        let (token, found) = first.await?;
+        if found.is_some() {
+            return Ok((token, found));
+        }
+        match timeout(MAX_WAIT, later).await {
+            Ok(Ok((token, Ok(found)))) => Ok((Some(token), Some(found))),
+            Ok(Ok((_, Err(payload)))) => panic::resume_unwind(payload),
+            Ok(Err(_)) => Err(StoreError::StateUnavailable),
+            Err(_) => Ok((token, None)),
+        }
+    }
+
+    async fn read_with_waiters<T: Send + 'static>(
+        &self,
+        partition: PartitionId,
+        freshness: Freshness,
+        read: impl FnOnce(&WithScratch<S>) -> T + Send + 'static,
+    ) -> Result<(Option<Token>, T), StoreError> {
         let (sender, mut result) = oneshot::channel();
         let read = StateRead::new(move |state: &dyn AnyState| {
-            let state: &WithScratch<S> = (state as &dyn Any).downcast_ref().expect("one type");
-            let _ = sender.send(panic::catch_unwind(AssertUnwindSafe(|| read(&state.state))));
+            let state = (state as &dyn Any).downcast_ref().expect("one type");
+            let _ = sender.send(panic::catch_unwind(AssertUnwindSafe(|| read(state))));
         });
 
         let response = self.store.call(partition, 0, StoreRequest::ReadState(freshness, read));
@@ -196,8 +274,22 @@ impl<S: PartitionState> States<S> {
         }
     }
 
+    /// As [`Store::entries`]. [`StoreError::Expired`] names the first command that is not trimmed.
+    ///
+    /// # Errors
+    /// As [`Store::entries`].
+    pub async fn entries(
+        &self,
+        partition: PartitionId,
+        freshness: Freshness,
+        from: Offset,
+        max_bytes: usize,
+    ) -> Result<Vec<Entry>, StoreError> {
+        self.store.entries(partition, freshness, from, max_bytes).await
+    }
+
     /// As [`Store::next`]. Old commands are trimmed, so begin with the token of a
-    /// [`read`](Self::read).
+    /// [`read`](Self::read), or of one of the [`entries`](Self::entries).
     ///
     /// # Errors
     /// As [`Store::next`].
