@@ -78,7 +78,7 @@ pub enum StateReadiness {
 ///     with each stall, up to a minute. The pause has no effect while the leader lacks followers.
 /// 13. A follower that cannot build its state is paused even if the leader lacks followers. A state
 ///     that only lags delays no commit, and under full load it may never catch up. So its follower
-///     is paused only if a move would then delete every state that can serve.
+///     is paused only if a move could then delete every state that can serve.
 ///
 /// # Proposals
 /// | Proposal | Next | When |
@@ -383,7 +383,9 @@ impl PartitionIsr {
         let needs_follower =
             self.is_below_min_isr() || self.wait.is_some_and(|wait| wait.needs_other_followers());
         let Follower { readiness, pause, .. } = &self.followers[index];
-        let is_too_early = *readiness == StateReadiness::Cold && self.are_all_leaving;
+        let is_too_early = *readiness == StateReadiness::Cold
+            && self.copies.contains(&follower)
+            && (self.are_all_leaving || self.successors(None).is_empty());
         let is_paused = *readiness == StateReadiness::Incomplete
             || ((now < pause.retry_at() || is_too_early) && !needs_follower);
         self.followers[index].is_keeping_up &= !is_paused;

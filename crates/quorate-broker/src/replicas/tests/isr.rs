@@ -814,23 +814,29 @@ fn a_follower_joins_however_far_its_state_lags_but_never_without_its_checkpoint(
 }
 
 #[test]
-fn a_move_of_all_replicas_waits_for_a_state_that_can_serve() {
-    let mut leader = Leader::waiting(&[1, 2], "2");
-    leader.change_metadata(|log| {
-        log.push_record(MetadataRecord::PartitionChange(PartitionChangeRecord {
-            topic_id: partition_id(1, 0).topic.0,
-            partition_id: 0,
-            adding_replicas: Some(vec![3]),
-            removing_replicas: Some(vec![1, 2]),
-            ..Default::default()
-        }))
-    });
-    for (readiness, proposed) in
-        [(StateReadiness::Cold, &[][..]), (StateReadiness::Ready, &[1, 2, 3])]
-    {
-        leader.isr.update(|isr| isr.set_state(NodeId(3), readiness, None));
+fn a_copy_with_a_lagging_state_waits_if_the_move_could_remove_the_last_state_that_serves() {
+    use StateReadiness::{Cold, Ready};
+    for (removing, of_member, of_copy, proposed) in [
+        (&[1, 2][..], Ready, Cold, &[][..]),
+        (&[1, 2], Ready, Ready, &[1, 2, 3]),
+        (&[], Cold, Cold, &[]),
+        (&[], Ready, Cold, &[1, 2, 3]),
+    ] {
+        let mut leader = Leader::waiting(&[1, 2], "2");
+        leader.change_metadata(|log| {
+            log.push_record(MetadataRecord::PartitionChange(PartitionChangeRecord {
+                topic_id: partition_id(1, 0).topic.0,
+                partition_id: 0,
+                adding_replicas: Some(vec![3]),
+                removing_replicas: Some(removing.to_vec()),
+                ..Default::default()
+            }))
+        });
+        for (id, readiness) in [(2, of_member), (3, of_copy)] {
+            leader.isr.update(|isr| isr.set_state(NodeId(id), readiness, Some(Offset(0))));
+        }
         leader.fetch(3, 1);
-        assert_eq!(leader.take_proposed(), proposed, "{readiness:?}");
+        assert_eq!(leader.take_proposed(), proposed, "{removing:?}, {of_member:?}, {of_copy:?}");
     }
 }
 
