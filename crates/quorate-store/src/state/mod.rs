@@ -293,7 +293,8 @@ impl ReplicaState {
                 self.status.on_difference(end);
             }
             Some(Finding::NeedsCheckpoint) => {
-                self.checkpoints.on_requested(self.applied.unwrap_or_default());
+                let saved = replica.log().usable_checkpoint().unwrap_or_default().position.offset;
+                self.checkpoints.on_requested(self.applied.unwrap_or_default().max(saved + 1));
             }
             None => {}
         }

@@ -4,10 +4,12 @@ mod damage;
 mod formats;
 mod journal;
 mod log;
+mod receipts;
 mod retention;
 mod sick_nodes;
 mod states;
 mod stories;
+mod wakes;
 mod writers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,10 +24,12 @@ use quorate_broker::RequestNumber;
 use quorate_broker::replicas::{ReplicaDirectory, ReplicaLog, ReplicaStorage, conformance};
 use quorate_engine::ReplicatedState;
 use quorate_metadata::__private::watermarks;
+use quorate_metadata::Features;
 use quorate_metadata::{
     ConfigKind, ConfigResource, ConfigValues, MetadataImage, MetadataStateMachine, PartitionId,
 };
 use quorate_protocol::extensions::ClockError;
+use quorate_protocol::records::FeatureLevelRecord;
 use quorate_protocol::records::{
     ConfigRecord, Feature, MetadataRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord,
     VersionedRecord,
@@ -127,6 +131,8 @@ impl TestNode {
             let features = vec![Feature::new(watermarks::FEATURE, watermarks::LEVELS)];
             records.push(RegisterBrokerRecord { broker_id, features, ..Default::default() }.into());
         }
+        let name = Features::VERSION.to_owned();
+        records.push(FeatureLevelRecord { name, feature_level: 1, ..Default::default() }.into());
         records.extend(stored_generation.map(|generation| {
             MetadataRecord::from(ConfigRecord {
                 resource_type: ConfigKind::BROKER.0,

@@ -15,18 +15,22 @@ use quorate_types::{BrokerEpoch, Rng};
 use super::*;
 use crate::messages::{Body, Fetch, PieceRequest};
 
-const ALL: [i32; 3] = [A, B, C];
+pub(super) const ALL: [i32; 3] = [A, B, C];
 const HOUR_MS: u64 = 3_600_000;
 
 /// The faults and the counts of one node's states.
 #[derive(Default)]
-struct Program {
+pub(super) struct Program {
     panics_at_poison: AtomicBool,
     writes_bad_checkpoints: AtomicBool,
     /// The further bytes of each checkpoint.
     padding: AtomicUsize,
     checkpoints: AtomicUsize,
-    commands: AtomicUsize,
+    pub commands: AtomicUsize,
+    /// Makes this another program, which stores capital letters.
+    pub has_capitals: AtomicBool,
+    /// The state asks for the command `wake` at this time, until it has so many letters.
+    pub wakes: Mutex<Option<(WallTime, usize)>>,
 }
 
 /// The first letter of each command. The reply is the whole text, or else the command `echo…`.
@@ -35,13 +39,23 @@ struct Letters(String, Arc<Program>);
 impl AnyState for Letters {
     fn apply(&mut self, command: &Entry) -> io::Result<Bytes> {
         self.1.commands.fetch_add(1, Relaxed);
-        self.0.push(command.data[0].into());
+        let letter = char::from(command.data[0]);
+        self.0.push(if self.1.has_capitals.load(Relaxed) {
+            letter.to_ascii_uppercase()
+        } else {
+            letter
+        });
         assert!(command.data != "poison" || !self.1.panics_at_poison.load(Relaxed), "poisoned");
         Ok(if command.data.starts_with(b"echo") {
             command.data.clone()
         } else {
             self.0.clone().into()
         })
+    }
+
+    fn next_wake(&self) -> Option<Wake> {
+        let (time, count) = (*self.1.wakes.lock())?;
+        (self.0.len() < count).then(|| Wake::new(time, "wake"))
     }
 
     fn checkpoint(&mut self) -> io::Result<CheckpointWriter> {
@@ -64,13 +78,16 @@ impl StateFactory for Arc<Program> {
     }
 }
 
-fn checkpoint_path() -> std::path::PathBuf {
+pub(super) fn checkpoint_path() -> std::path::PathBuf {
     format!("/data/{}.checkpoint", partition()).into()
 }
 
 impl Cluster {
     /// A checkpoint is due after 2,000 bytes, and a segment has 1,000.
-    fn with_states(isr: &[i32], configs: &[(&str, &str)]) -> (Cluster, [Arc<Program>; 3]) {
+    pub(super) fn with_states(
+        isr: &[i32],
+        configs: &[(&str, &str)],
+    ) -> (Cluster, [Arc<Program>; 3]) {
         let programs = [(); 3].map(|()| Arc::<Program>::default());
         let mut cluster = Cluster::new(&[]);
         for (node, program) in cluster.nodes.values_mut().zip(&programs) {
@@ -84,7 +101,7 @@ impl Cluster {
     }
 
     #[track_caller]
-    fn reply(&self, request: u64) -> Bytes {
+    pub(super) fn reply(&self, request: u64) -> Bytes {
         match self.responses.get(&request) {
             Some(Ok(StoreResponse::Applied(_, reply))) => reply.clone(),
             other => panic!("the command has ended with {other:?}"),
@@ -92,13 +109,13 @@ impl Cluster {
     }
 
     #[track_caller]
-    fn submit(&mut self, to: i32, id: WriteId, command: &str) -> Bytes {
+    pub(super) fn submit(&mut self, to: i32, id: WriteId, command: &str) -> Bytes {
         let request = self.write(to, id, command.to_owned());
         self.reply(request)
     }
 
     /// Submits commands of 500 bytes with the letter `x`, each by a writer of its own.
-    fn submit_many(&mut self, to: i32, count: usize) {
+    pub(super) fn submit_many(&mut self, to: i32, count: usize) {
         for _ in 0..count {
             self.submit(to, id(1000 + self.request_count as u32, 1), &"x".repeat(500));
             self.advance(20);
@@ -106,7 +123,7 @@ impl Cluster {
         self.advance(300);
     }
 
-    fn letters(&mut self, to: i32, freshness: Freshness) -> Result<String, StoreError> {
+    pub(super) fn letters(&mut self, to: i32, freshness: Freshness) -> Result<String, StoreError> {
         let letters = Arc::new(Mutex::new(String::new()));
         let result = letters.clone();
         let read = StateRead::new(move |state| {
@@ -121,7 +138,7 @@ impl Cluster {
     }
 
     #[track_caller]
-    fn assert_all_have(&mut self, letters: &str) {
+    pub(super) fn assert_all_have(&mut self, letters: &str) {
         self.advance(2000);
         for node in ALL {
             assert_eq!(self.letters(node, Freshness::Any).as_deref(), Ok(letters), "{node}");
@@ -132,11 +149,11 @@ impl Cluster {
         self.log(node, |log| log.start().offset.0)
     }
 
-    fn checkpoint_of(&mut self, node: i32) -> Option<i64> {
+    pub(super) fn checkpoint_of(&mut self, node: i32) -> Option<i64> {
         self.log(node, |log| log.usable_checkpoint().map(|it| it.position.offset.0))
     }
 
-    fn state_problem(&mut self, node: i32) -> Option<StateProblem> {
+    pub(super) fn state_problem(&mut self, node: i32) -> Option<StateProblem> {
         let replica = self.node(node).storage.replicas().get(partition()).unwrap();
         replica.lock().state.as_ref().unwrap().status().problem()
     }
