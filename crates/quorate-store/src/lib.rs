@@ -150,5 +150,7 @@ pub use requests::{
 };
 pub use state::StateProgress;
 pub use storage::{STATES_MARKER, StoreStorage};
-pub use user_state::{AnyState, CheckpointWriter, StateConfig, StateFactory, StateRead, Wake};
+pub use user_state::{
+    AnyState, CheckpointWriter, StateConfig, StateFactory, StateRead, StateWorkload, Wake,
+};
 pub use writers::encode_write;

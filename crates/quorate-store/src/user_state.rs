@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_types::WallTime;
+use quorate_types::{Rng, WallTime};
 
 use crate::requests::Entry;
 
@@ -90,6 +90,27 @@ impl StateConfig {
 impl fmt::Debug for StateConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("StateConfig").finish_non_exhaustive()
+    }
+}
+
+type ViewFunction = dyn Fn(&dyn AnyState) -> String + Send + Sync;
+
+/// A user's state with its commands, for the simulator.
+pub struct StateWorkload {
+    /// Builds the states.
+    #[doc(hidden)]
+    pub factory: Box<dyn StateFactory>,
+    /// Draws a command.
+    #[doc(hidden)]
+    pub command: Box<dyn Fn(&mut Rng) -> Bytes + Send + Sync>,
+    /// Returns all that a read could show.
+    #[doc(hidden)]
+    pub view: Box<ViewFunction>,
+}
+
+impl fmt::Debug for StateWorkload {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("StateWorkload")
     }
 }
 

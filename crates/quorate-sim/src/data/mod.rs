@@ -72,16 +72,19 @@
 //!   operator's last settings and moves allow that. The simulated disk checks each such change.
 //!
 //! With [states](crate::RunOptions::has_states), the replicas also write and copy checkpoints, and
-//! their states fail or are slow. Each reply and each read must then equal a replay of the log.
+//! their states fail or are slow. Each reply and each read must then equal a replay of the log,
+//! also after some or all nodes have started with another program. The right program must never
+//! differ from a receipt.
 //!
 //! A run with the default settings ends with an outage in which bits flip, bytes or all disks
 //! become unreadable, files are cut or deleted, disks are restored, or a machine stays dead. No
 //! write may be lost, no election may raise an alarm, and the partitions must return without an
 //! operator. They must also become whole, unless the same entry is damaged everywhere.
 //!
-//! Then one node's disk becomes slow or hangs, its links fail in one direction, or its clock jumps.
-//! Each partition must serve writes and `Latest` reads again within 2 s, or within 45 s if the sick
-//! node leads it. If one partition hangs on all nodes instead, no node may be fenced.
+//! Then one node's disk becomes slow or hangs, its links fail, or its clock jumps. Each partition
+//! must serve writes and `Latest` reads again within 2 s, or within 7 s if the sick node leads it,
+//! and within 2.5 s if that node is silent. No healthy node may count as sick. A fault of all nodes
+//! must fence none, and move no leadership.
 //!
 //! Other runs end with a retention by time instead, one wrong clock and power failures. No entry
 //! may expire early, and all must leave the disks. So must a deleted topic, in every run.
@@ -151,4 +154,4 @@ pub use self::losses::LostWrites;
 pub use self::manager_workload::ManagerWorkload;
 pub use self::replication::{ClientWrite, Replication};
 pub use self::run::{DataStats, run, run_with_disaster, run_with_manager};
-pub use self::store::{run_store, run_store_with_disaster};
+pub use self::store::{run_store, run_store_with_disaster, run_store_with_state};

@@ -259,6 +259,7 @@ impl<R: Replication> Workload for DataSimulation<R> {
                     DataSimulation::run_sick_node
                 };
                 self.if_store(story)?;
+                self.if_store(DataSimulation::run_other_programs)?;
             }
         }
         self.if_store(DataSimulation::wait_for_responses)?;

@@ -59,6 +59,8 @@ mod scratch;
 mod start;
 #[cfg(feature = "conformance")]
 mod state_suite;
+#[cfg(feature = "conformance")]
+mod state_workload;
 mod states;
 mod waiters;
 mod write_ids;
@@ -70,6 +72,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_metadata::PartitionId;
+#[cfg(feature = "conformance")]
+#[doc(inline)]
+pub use quorate_store::StateWorkload;
 #[doc(inline)]
 pub use quorate_store::{
     Entry, Freshness, MAX_ENTRY_BYTES, ReplicaProgress, StateProgress, StoreError, Token, Wake,
@@ -83,6 +88,8 @@ use self::event_loop::{Event, Waiter};
 pub use self::start::{PEERS_LABEL, StoreConfig};
 #[cfg(feature = "conformance")]
 pub use self::state_suite::{PartitionStateSuite, StateViolation};
+#[cfg(feature = "conformance")]
+pub use self::state_workload::state_workload;
 pub use self::states::{CheckpointJob, PartitionState, States};
 pub use self::write_ids::WriteIds;
 use crate::BrokerHandle;

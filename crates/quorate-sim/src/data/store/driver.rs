@@ -233,7 +233,7 @@ impl DataSimulation<Store> {
             return Ok(());
         };
 
-        let is_sync = work.is_sync();
+        let (is_sync, is_of_state) = (work.is_sync(), work.is_of_state());
         let mut result = None;
         if is_sync {
             result = Some(self.run_sync(broker, work));
@@ -246,6 +246,9 @@ impl DataSimulation<Store> {
             process.results.insert(job, result);
             let delay = self.job_delay(broker, is_sync);
             self.schedule_store_event(delay, StoreEvent::JobResultArrives { broker, job });
+        }
+        if is_of_state {
+            self.check_states(broker)?;
         }
         self.observe_replicas(broker)
     }

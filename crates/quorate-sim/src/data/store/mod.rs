@@ -15,6 +15,7 @@
 //! | [`watched_disk`], [`destruction`] | see each write that leaves a file, and judge whether it may |
 //! | [`lost_changes`] | hides the operator's last change from a node |
 //! | [`states`] | gives each replica a state, and compares it with a replay |
+//! | [`user_states`] | runs a user's state, and compares its replicas |
 //! | [`sick_nodes`] | makes one node slow, hung or deaf, and checks that the partitions go on |
 
 mod connections;
@@ -27,6 +28,7 @@ mod lost_changes;
 mod reads;
 mod sick_nodes;
 mod states;
+mod user_states;
 mod watched_disk;
 mod writes;
 
@@ -39,7 +41,7 @@ use quorate_broker::replicas::{AppendedEntry, PartitionReplica};
 use quorate_controller::ControllerConfig;
 use quorate_metadata::PartitionId;
 use quorate_storage::vfs::Vfs;
-use quorate_store::{SegmentLog, StoreStorage, encode_write};
+use quorate_store::{SegmentLog, StateWorkload, StoreStorage, encode_write};
 use quorate_types::{ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, WallTime};
 
 use self::connections::{Connection, Direction};
@@ -48,6 +50,7 @@ use self::driver::StoreProcess;
 use self::reads::Commits;
 use self::sick_nodes::{LastService, Sickness};
 use self::states::{StateFaults, random_limits};
+use self::user_states::UserRun;
 use self::writes::{WriteHistory, decode_user_data, user_data, write_id};
 use super::run::new_simulation;
 use super::simulation::{DataEvent, DataSimulation};
@@ -65,7 +68,19 @@ const EMPTY_ENTRY: ClientWrite = ClientWrite { client: -1, sequence: 0 };
 /// Like [`run`](super::run), with the logs and the replication of `quorate::store`. The run also
 /// checks [the promises of the store](super#the-store).
 pub fn run_store(seed: u64, options: RunOptions) -> RunReport<DataStats> {
-    run_seed(seed, options, None)
+    run_seed(seed, options, None, None)
+}
+
+/// Like [`run_store`], with your `PartitionState` and your commands, which
+/// `quorate::store::state_workload` combines. All replicas must agree after each command, also when
+/// they replay it from a checkpoint.
+pub fn run_store_with_state(
+    seed: u64,
+    mut options: RunOptions,
+    workload: StateWorkload,
+) -> RunReport<DataStats> {
+    options.has_states = true;
+    run_seed(seed, options, None, Some(workload))
 }
 
 /// Like [`run_with_disaster`](super::run_with_disaster), with `quorate::store`.
@@ -74,10 +89,15 @@ pub fn run_store_with_disaster(
     options: RunOptions,
     disaster: Disaster,
 ) -> RunReport<DataStats> {
-    run_seed(seed, options, Some(disaster))
+    run_seed(seed, options, Some(disaster), None)
 }
 
-fn run_seed(seed: u64, options: RunOptions, disaster: Option<Disaster>) -> RunReport<DataStats> {
+fn run_seed(
+    seed: u64,
+    options: RunOptions,
+    disaster: Option<Disaster>,
+    workload: Option<StateWorkload>,
+) -> RunReport<DataStats> {
     let run = Run { seed, options };
     let mut simulation =
         new_simulation::<Store>(run, ControllerConfig::default(), None, disaster, true);
@@ -102,6 +122,7 @@ fn run_seed(seed: u64, options: RunOptions, disaster: Option<Disaster>) -> RunRe
     simulation.store.retention_bytes = rng.one_in(4).then(|| [0, 1000, 10_000][rng.index(3)]);
     simulation.store.checkpoint_limits = options.has_states.then(|| random_limits(rng));
     simulation.store.min_shared_syncs = [1, 1, 2, 4][(seed / 2 % 4) as usize];
+    simulation.store.user = workload.map(|workload| Arc::new(UserRun::new(seed, workload)));
     run.drive(simulation)
 }
 
@@ -164,6 +185,9 @@ pub(super) struct StoreState {
     /// `None` without states.
     checkpoint_limits: Option<(u64, Duration)>,
     state_faults: BTreeMap<NodeId, StateFaults>,
+    /// The nodes whose states compute other digests.
+    other_programs: BTreeSet<NodeId>,
+    user: Option<Arc<UserRun>>,
     /// The result of a replay up to each entry.
     digests: BTreeMap<(PartitionId, Offset, LeaderEpoch), u64>,
     max_segment_bytes: u64,

@@ -20,6 +20,7 @@ use quorate_types::{NodeId, Offset, Rng};
 
 use super::driver::SentRequest;
 use super::reads::SentRead;
+use super::user_states::{UserRun, UserState};
 use super::{Store, WRITE_HEADER_BYTES};
 use crate::data::invariants::violation;
 use crate::data::simulation::DataSimulation;
@@ -28,6 +29,7 @@ use crate::violation::CheckResult;
 
 const REPLAY: &str = "a reply or a read shows the state that a replay of the log gives";
 const FRESH: &str = "a read of a state sees each command that its freshness demands";
+const NO_ALARM: &str = "a state with the right program differs from no receipt";
 const ALL_RUN: &str = "each replica has its state and a checkpoint after the faults";
 
 /// Makes the next so many calls of a node's states fail.
@@ -46,37 +48,56 @@ fn add(digest: u64, data: &[u8]) -> u64 {
     })
 }
 
-struct Digest(u64, StateFaults);
+struct Digest {
+    value: u64,
+    program: Program,
+    of_user: Option<UserState>,
+}
+
+/// What the states of one process have in common.
+#[derive(Clone)]
+struct Program {
+    faults: StateFaults,
+    /// Not 0 in another program, whose digests differ.
+    salt: u64,
+    user: Option<Arc<UserRun>>,
+}
 
 impl AnyState for Digest {
     fn apply(&mut self, command: &Entry) -> io::Result<Bytes> {
         // A state that is used after its error has applied the command twice.
-        self.0 = add(self.0, &command.data);
-        fail_sometimes(&self.1)?;
-        Ok(self.0.to_be_bytes().to_vec().into())
+        self.value = add(self.value ^ self.program.salt, &command.data);
+        fail_sometimes(&self.program.faults)?;
+        let of_user = self.of_user.as_mut().map(|state| state.apply(command)).transpose()?;
+        Ok([&self.value.to_be_bytes(), &of_user.unwrap_or_default()[..]].concat().into())
     }
 
     fn checkpoint(&mut self) -> io::Result<CheckpointWriter> {
-        let (digest, faults) = (self.0, self.1.clone());
+        let (digest, faults) = (self.value, self.program.faults.clone());
+        let of_user = self.of_user.as_mut().map(UserState::checkpoint).transpose()?;
         Ok(Box::new(move |writer: &mut dyn Write| {
             // A job that writes nothing must not replace a good checkpoint.
-            fail_sometimes(&faults).map_or(Ok(()), |()| writer.write_all(&digest.to_be_bytes()))
+            if fail_sometimes(&faults).is_err() {
+                return Ok(());
+            }
+            writer.write_all(&digest.to_be_bytes())?;
+            of_user.map_or(Ok(()), |job| job(writer))
         }))
     }
 }
 
-struct Digests(StateFaults);
-
-impl StateFactory for Digests {
+impl StateFactory for Program {
     fn restore(
         &self,
-        _: &Path,
-        checkpoint: Option<&mut dyn Read>,
+        directory: &Path,
+        mut checkpoint: Option<&mut dyn Read>,
     ) -> io::Result<Box<dyn AnyState>> {
         let mut bytes = [0; 8];
-        checkpoint.map_or(Ok(()), |reader| reader.read_exact(&mut bytes))?;
-        fail_sometimes(&self.0)?;
-        Ok(Box::new(Digest(u64::from_be_bytes(bytes), self.0.clone())))
+        checkpoint.as_mut().map_or(Ok(()), |reader| reader.read_exact(&mut bytes))?;
+        fail_sometimes(&self.faults)?;
+        let of_user =
+            self.user.as_ref().map(|run| run.restore(directory, checkpoint)).transpose()?;
+        Ok(Box::new(Digest { value: u64::from_be_bytes(bytes), program: self.clone(), of_user }))
     }
 }
 
@@ -88,8 +109,11 @@ pub(super) fn random_limits(rng: &mut Rng) -> (u64, Duration) {
 impl DataSimulation<Store> {
     pub(super) fn state_config(&mut self, broker: NodeId) -> Option<StateConfig> {
         let limits = self.store.checkpoint_limits?;
-        let mut config =
-            StateConfig::new(Digests(self.store.state_faults.entry(broker).or_default().clone()));
+        let mut config = StateConfig::new(Program {
+            faults: self.store.state_faults.entry(broker).or_default().clone(),
+            salt: self.store.other_programs.contains(&broker).into(),
+            user: self.store.user.clone(),
+        });
         (config.min_checkpoint_bytes, config.min_checkpoint_interval) = limits;
         Some(config)
     }
@@ -135,7 +159,7 @@ impl DataSimulation<Store> {
         token: Option<Token>,
         digest: &[u8],
     ) -> CheckResult {
-        if self.replay(token).is_none_or(|expected| expected.to_be_bytes() != digest) {
+        if self.replay(token).is_none_or(|expected| !digest.starts_with(&expected.to_be_bytes())) {
             return Err(violation(REPLAY, id, format!("{broker} has {digest:?} at {token:?}")));
         }
         Ok(())
@@ -146,7 +170,7 @@ impl DataSimulation<Store> {
         let result = digest.clone();
         let function = StateRead::new(move |state| {
             let state = (state as &dyn Any).downcast_ref::<Digest>();
-            result.store(state.map_or(0, |state| state.0), Ordering::Relaxed);
+            result.store(state.map_or(0, |state| state.value), Ordering::Relaxed);
         });
         let request = StoreRequest::ReadState(read.freshness, function);
         self.submit(read.broker, read.partition, request, SentRequest::State(read, digest));
@@ -181,6 +205,68 @@ impl DataSimulation<Store> {
         }
     }
 
+    /// Call this method after the work of a state.
+    pub(super) fn check_states(&self, broker: NodeId) -> CheckResult {
+        self.store.user.as_ref().map_or(Ok(()), |run| run.check())?;
+        let process = self.store.processes.get(&broker);
+        let process = process.filter(|_| !self.store.other_programs.contains(&broker));
+        let mut all = process.into_iter().flat_map(|it| it.replicas.progress(Duration::ZERO));
+        match all.find(|replica| replica.state.as_ref().is_some_and(|state| state.has_differed)) {
+            Some(replica) => Err(violation(NO_ALARM, replica.partition, format!("on {broker}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Some or all nodes start with another program, and later with the right one again. No command
+    /// arrives meanwhile, so every read must show what the right program has replied.
+    pub(in crate::data) fn run_other_programs(&mut self) -> CheckResult {
+        if !self.store.has_states() || self.store.user.is_some() {
+            return Ok(());
+        }
+        self.set_producers_paused(false);
+        self.run_for(Duration::from_millis(500))?;
+        self.set_producers_paused(true);
+        self.run_for(self.nodes.cluster.spec.session_timeout * 3)?;
+        self.wait_for_responses()?;
+        self.wait_for_states()?;
+        self.run_for(Duration::from_millis(500))?;
+
+        let mut nodes = self.shuffled_brokers();
+        nodes.truncate(1 + self.nodes.rng.index(nodes.len()));
+        for is_other in [true, false] {
+            self.stop_in_any_way(&nodes)?;
+            self.store.other_programs = nodes.iter().copied().filter(|_| is_other).collect();
+            self.nodes.note(None, || format!("{nodes:?} start; another program: {is_other}"));
+            self.nodes.start_all()?;
+            self.read_states_for(Duration::from_secs(3))?;
+
+            // One node with the right program is enough for all.
+            if !is_other || nodes.len() < self.brokers().len() {
+                self.expect_within(ALL_RUN, Duration::from_secs(70), Self::is_in_sync)?;
+                self.wait_for_states()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn read_states_for(&mut self, time: Duration) -> CheckResult {
+        let until = self.nodes.now + time;
+        while self.nodes.now < until {
+            self.read_all_states();
+            self.run_for(Duration::from_millis(20))?;
+        }
+        Ok(())
+    }
+
+    fn read_all_states(&mut self) {
+        for id in self.partitions.clone() {
+            for broker in Vec::from_iter(self.store.processes.keys().copied()) {
+                let read = self.new_read(broker, id, Freshness::Any, Offset::ZERO);
+                self.read_state(read);
+            }
+        }
+    }
+
     /// The logs are equal, and the producers are paused.
     pub(in crate::data) fn wait_for_states(&mut self) -> CheckResult {
         if !self.store.has_states() {
@@ -204,12 +290,7 @@ impl DataSimulation<Store> {
             Ok(is_done)
         })?;
 
-        for id in self.partitions.clone() {
-            for broker in Vec::from_iter(self.store.processes.keys().copied()) {
-                let read = self.new_read(broker, id, Freshness::Any, Offset::ZERO);
-                self.read_state(read);
-            }
-        }
+        self.read_all_states();
         self.run_for(Duration::from_millis(50))
     }
 }
