@@ -27,6 +27,8 @@ pub(super) struct Program {
     padding: AtomicUsize,
     checkpoints: AtomicUsize,
     pub commands: AtomicUsize,
+    /// The command `slow` waits for this lock.
+    slow_command: Mutex<()>,
     /// Makes this another program, which stores capital letters.
     pub has_capitals: AtomicBool,
     /// The state asks for the command `wake` at this time, until it has so many letters.
@@ -39,6 +41,7 @@ struct Letters(String, Arc<Program>);
 impl AnyState for Letters {
     fn apply(&mut self, command: &Entry) -> io::Result<Bytes> {
         self.1.commands.fetch_add(1, Relaxed);
+        let _waited = (command.data == "slow").then(|| self.1.slow_command.lock());
         let letter = char::from(command.data[0]);
         self.0.push(if self.1.has_capitals.load(Relaxed) {
             letter.to_ascii_uppercase()
@@ -324,6 +327,33 @@ fn a_state_that_hangs_has_failed_until_it_goes_on() {
     assert!(cluster.progress(A).state.unwrap().has_failed);
     cluster.heal();
     assert_eq!(cluster.submit(A, id(2, 1), "b"), "ab");
+}
+
+#[test]
+fn a_reply_does_not_wait_for_the_later_commands_of_its_task() {
+    let (mut cluster, programs) = Cluster::with_states(&[A], &[]);
+    cluster.node(A).are_states_slow = true;
+    let [_, quick, slow] =
+        [(1, "a"), (2, "b"), (3, "slow")].map(|(n, it)| cluster.write(A, id(n, 1), it));
+
+    // The first task has one command, and the second one has the others.
+    let (now, node) = (cluster.now, cluster.node(A));
+    let job = node.jobs.pop_front().unwrap();
+    node.core.on_job_done(now, job.run());
+    cluster.settle();
+    let job = cluster.node(A).jobs.pop_front().unwrap();
+
+    let held = programs[0].slow_command.lock();
+    std::thread::scope(|scope| {
+        scope.spawn(|| job.run());
+        while programs[0].commands.load(Relaxed) < 3 {
+            std::thread::yield_now();
+        }
+        cluster.advance(100);
+        let found = (cluster.is_waiting(quick), cluster.is_waiting(slow));
+        drop(held);
+        assert_eq!(found, (false, true));
+    });
 }
 
 #[test]

@@ -6,20 +6,23 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
+use quorate::health::HealthCheck;
 use quorate::metadata::PartitionId;
 use quorate::routing::{Retry, Routes};
 use quorate::store::{
     CheckpointJob, Entry, Freshness, PartitionState, PartitionStateSuite, StateViolation, States,
-    Store, WriteIds,
+    Store, StoreError, WriteIds,
 };
-use quorate::types::{Address, NodeId};
+use quorate::types::{Address, NodeId, Offset};
 use quorate::{HttpServer, RunningBroker};
 use quorate_store::Hello;
 use quorate_test_support::TIMEOUT;
 use tokio::runtime;
-use tokio::time::timeout;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
 
 use crate::common::eventually;
 use crate::store::{Site, greet, http_get, loopback};
@@ -30,10 +33,12 @@ const FORGETFUL: u8 = 2;
 const SHARED: u8 = 3;
 const STRICT: u8 = 4;
 
-/// Counts its commands, with one mistake. The command `fail N` fails on the node N.
+/// Counts its commands, with one mistake. The command `fail N` fails on the node N. Each command is
+/// also the key that it changes.
 struct Counter<const MISTAKE: u8> {
     count: Arc<AtomicU64>,
     scratch: PathBuf,
+    last: Bytes,
 }
 
 impl<const MISTAKE: u8> PartitionState for Counter<MISTAKE> {
@@ -44,7 +49,11 @@ impl<const MISTAKE: u8> PartitionState for Counter<MISTAKE> {
         checkpoint
             .filter(|_| MISTAKE != FORGETFUL)
             .map_or(Ok(()), |it| it.read_exact(&mut bytes))?;
-        Ok(Counter { count: Arc::new(u64::from_be_bytes(bytes).into()), scratch: scratch.into() })
+        Ok(Counter {
+            count: Arc::new(u64::from_be_bytes(bytes).into()),
+            scratch: scratch.into(),
+            last: Bytes::new(),
+        })
     }
 
     fn apply(&mut self, command: &Entry) -> io::Result<Bytes> {
@@ -52,7 +61,8 @@ impl<const MISTAKE: u8> PartitionState for Counter<MISTAKE> {
         if node.is_some_and(|node| self.scratch.iter().any(|part| *part == *node)) {
             return Err(io::Error::other("this machine is broken"));
         }
-        assert!(MISTAKE != STRICT || !command.data.is_empty());
+        assert!(MISTAKE != STRICT || command.data != "b");
+        self.last = command.data.clone();
 
         let count = self.count.fetch_add(1, Ordering::Relaxed) + 1;
         Ok(if MISTAKE == RANDOM { format!("{:?}", self.scratch) } else { count.to_string() }.into())
@@ -64,6 +74,10 @@ impl<const MISTAKE: u8> PartitionState for Counter<MISTAKE> {
         Ok(move |writer: &mut dyn Write| {
             writer.write_all(&count.load(Ordering::Relaxed).to_be_bytes())
         })
+    }
+
+    fn take_changed_keys(&mut self) -> Vec<Bytes> {
+        vec![std::mem::take(&mut self.last)]
     }
 }
 
@@ -137,6 +151,85 @@ async fn a_leader_whose_state_fails_only_there_hands_over_and_no_command_is_skip
         async move { states.read(partition, Freshness::Any, |_| panic!("a bad query")).await };
     assert!(tokio::spawn(panics).await.unwrap_err().is_panic());
     assert_eq!(submit(&routes, &nodes, "b").await, (leader, "3".into()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiter_looks_again_only_after_the_commands_that_name_its_key() {
+    let site = Site::start().await;
+    let nodes = [start(&site, 11).await];
+    let (routes, partition) = site.create_topic(&[11]).await;
+    submit(&routes, &nodes, "first").await;
+
+    let (looks, mut looked) = mpsc::unbounded_channel();
+    let waits = [None, Some(&b"mine"[..])].map(|key| {
+        let (states, looks) = (nodes[0].0.clone(), looks.clone());
+        let find = move |counter: &Counter<CORRECT>| {
+            looks.send((key, counter.get())).unwrap();
+            Some(counter.get()).filter(|count| *count > 2)
+        };
+        tokio::spawn(async move { states.wait(partition, Freshness::Latest, key, find).await })
+    });
+    for _ in &waits {
+        assert_eq!(looked.recv().await.unwrap().1, 1);
+    }
+
+    for command in ["other", "other", "mine"] {
+        submit(&routes, &nodes, command).await;
+    }
+    for (wait, count) in waits.into_iter().zip([3, 4]) {
+        let (token, found) = wait.await.unwrap().unwrap();
+        assert_eq!((token.unwrap().offset, found), (Offset(count - 1), Some(count as u64)));
+    }
+    let later = Vec::from_iter(std::iter::from_fn(|| looked.try_recv().ok()));
+    assert_eq!(later, [(None, 2), (None, 3), (Some(&b"mine"[..]), 4)]);
+
+    let entries = nodes[0].0.entries(partition, Freshness::Latest, Offset(3), 100).await.unwrap();
+    assert_eq!(entries[0].data, "mine");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn random_replies_are_named_and_stop_a_replay_until_the_printed_command_accepts_them() {
+    let site = Site::start().await;
+    let start =
+        async |id| States::<Counter<RANDOM>>::start(site.spec(id), loopback()).await.unwrap();
+    let (leader, follower) = (start(11).await, start(12).await);
+    let (routes, partition) = site.create_topic(&[11, 12]).await;
+    let submit = async |states: &States<Counter<RANDOM>>| {
+        let id = WriteIds::new().next_id();
+        let call = routes
+            .call("t", 0, async |_| Retry::if_retriable(states.submit(partition, id, "a").await));
+        timeout(TIMEOUT, call).await.unwrap().unwrap().unwrap()
+    };
+    let health = HealthCheck::new(&site.controller.address).with_non_redundant_ignored(true);
+    let find_problem = async |without: Option<NodeId>, text: &str| loop {
+        let found = match without {
+            Some(node) => health.without_node(node).await,
+            None => health.cluster().await,
+        };
+        if let Some(problem) = found.problems.into_iter().find(|it| it.summary.contains(text)) {
+            return problem.summary;
+        }
+        sleep(Duration::from_millis(50)).await;
+    };
+
+    submit(&leader.0).await;
+    timeout(TIMEOUT, find_problem(None, "on broker 12 has given other replies")).await.unwrap();
+    timeout(TIMEOUT, find_problem(Some(NodeId(11)), "has the last state")).await.unwrap();
+
+    // The leader has written a checkpoint for the follower, so only a later command is replayed.
+    submit(&leader.0).await;
+    follower.1.shutdown().await.unwrap();
+    leader.1.shutdown().await.unwrap();
+    let (states, _broker) = start(11).await;
+    let advice = timeout(TIMEOUT, find_problem(None, "on broker 11 has stopped")).await.unwrap();
+    let read = states.read(partition, Freshness::Any, Counter::get).await;
+    assert_eq!(read, Err(StoreError::StateUnavailable));
+
+    let (key, value) = advice.split("--set ").nth(1).unwrap().split_once('=').unwrap();
+    site.set_topic_config(key, value.trim_end_matches(['`', '.'])).await;
+    let _follower = start(12).await;
+    submit(&states).await;
+    assert_eq!(states.read(partition, Freshness::Latest, Counter::get).await.unwrap().1, 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]

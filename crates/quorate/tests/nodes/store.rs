@@ -13,9 +13,12 @@ use quorate::protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate::protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
 use quorate::protocol::messages::delete_acls::DeleteAclsFilter;
 use quorate::protocol::messages::delete_topics::DeleteTopicState;
+use quorate::protocol::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig,
+};
 use quorate::protocol::messages::{
     CreatePartitionsRequest, CreateTopicsRequest, DeleteAclsRequest, DeleteTopicsRequest,
-    UpdateFeaturesRequest,
+    IncrementalAlterConfigsRequest, UpdateFeaturesRequest,
 };
 use quorate::routing::{Retry, RouteError, Routes};
 use quorate::store::{
@@ -38,7 +41,7 @@ const ALICE: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/ali
 const UNTRUSTED: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/stranger.pem");
 
 pub struct Site {
-    controller: StandaloneController,
+    pub controller: StandaloneController,
     client: Client,
     data: TempDir,
 }
@@ -83,6 +86,20 @@ impl Site {
         let routes = Routes::follow(&self.controller.address).await.unwrap();
         let partition = routes.owner("t", 0).await.unwrap().partition();
         (routes, partition)
+    }
+
+    /// Sets a config of the topic `t`.
+    pub async fn set_topic_config(&self, key: &str, value: &str) {
+        let resource = AlterConfigsResource {
+            resource_type: 2,
+            resource_name: "t".into(),
+            configs: vec![AlterableConfig::set_or_delete(key, Some(value.into()))],
+            ..Default::default()
+        };
+        let request =
+            IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
+        let response = self.client.send_to_controller(&request).await.unwrap();
+        assert_eq!(response.responses[0].error_code, ErrorCode::None, "{response:?}");
     }
 
     async fn allow(&self, subject: &str, node: i32) {
