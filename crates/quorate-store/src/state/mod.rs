@@ -262,7 +262,7 @@ impl ReplicaState {
         self.status.update(
             replica,
             self.applied.filter(|_| may_serve),
-            end,
+            role.committed,
             role.has_commits,
             round,
         );

@@ -7,8 +7,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use parking_lot::Mutex;
-use quorate_broker::__private::store::StateProblem;
-use quorate_broker::replicas::{RemovalReason, ReplicaFetchRequest};
+use quorate_broker::__private::store::{StateProblem, StateReadiness};
+use quorate_broker::replicas::{
+    FetchedData, RemovalReason, ReplicaFetchRequest, ReplicaFetchResponse,
+};
 use quorate_storage::vfs::replace_file;
 use quorate_types::{BrokerEpoch, Rng};
 
@@ -859,4 +861,32 @@ fn a_node_without_a_replica_learns_nothing_from_a_fetch() {
             );
         }
     }
+}
+
+#[test]
+fn a_copy_whose_state_has_applied_nothing_never_claims_to_keep_up() {
+    let (mut cluster, _) = Cluster::with_states(&[A, B], &[]);
+    cluster.submit_many(A, 2);
+    cluster.advance(3000);
+    cluster.isolate(C);
+    cluster.assign(C, &[A, B]);
+    cluster.advance(100);
+
+    // The entries and their high watermark arrive together, and the sync comes later.
+    let Body::Fetch(Fetch { request, .. }) = cluster.messages.pop().unwrap().2.body else {
+        panic!()
+    };
+    let entries = cluster.log(A, |log| log.read(Offset(0), 1 << 20).unwrap());
+    let result = Ok(FetchedData::Entries { high_watermark: entries.last().unwrap().end, entries });
+    let body = Body::Fetched(ReplicaFetchResponse { request, result }, Bytes::new());
+    cluster.node(C).are_states_slow = true;
+    cluster
+        .node(C)
+        .core
+        .on_message(Peer::Leader(NodeId(A)), PeerMessage { partition: partition(), body })
+        .unwrap();
+    cluster.advance(100);
+
+    let Body::Fetch(fetch) = cluster.messages.pop().unwrap().2.body else { panic!() };
+    assert_eq!(fetch.state.unwrap().readiness, StateReadiness::Cold, "{fetch:?}");
 }
