@@ -152,5 +152,6 @@ pub use state::StateProgress;
 pub use storage::{STATES_MARKER, StoreStorage};
 pub use user_state::{
     AnyState, CheckpointWriter, StateConfig, StateFactory, StateRead, StateWorkload, Wake,
+    WorkloadParts,
 };
 pub use writers::encode_write;

@@ -96,21 +96,34 @@ impl fmt::Debug for StateConfig {
 type ViewFunction = dyn Fn(&dyn AnyState) -> String + Send + Sync;
 
 /// A user's state with its commands, for the simulator.
-pub struct StateWorkload {
+#[derive(Debug)]
+pub struct StateWorkload(WorkloadParts);
+
+/// What a [`StateWorkload`] hides from users.
+pub struct WorkloadParts {
     /// Builds the states.
-    #[doc(hidden)]
     pub factory: Box<dyn StateFactory>,
     /// Draws a command.
-    #[doc(hidden)]
     pub command: Box<dyn Fn(&mut Rng) -> Bytes + Send + Sync>,
     /// Returns all that a read could show.
-    #[doc(hidden)]
     pub view: Box<ViewFunction>,
 }
 
-impl fmt::Debug for StateWorkload {
+impl WorkloadParts {
+    /// The parts of a workload.
+    pub fn of(workload: StateWorkload) -> WorkloadParts {
+        workload.0
+    }
+
+    /// The workload with these parts.
+    pub fn into_workload(self) -> StateWorkload {
+        StateWorkload(self)
+    }
+}
+
+impl fmt::Debug for WorkloadParts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("StateWorkload")
+        f.write_str("WorkloadParts")
     }
 }
 

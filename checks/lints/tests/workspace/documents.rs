@@ -375,6 +375,7 @@ fn links_lead_to_files_and_headings() {
 fn the_guides_to_the_store_have_the_code_of_the_examples() {
     let mut files = tree::rust_files(&tree::root().join("examples/blob_store"));
     files.extend(tree::rust_files(&tree::root().join("examples/ledger")));
+    files.extend(tree::rust_files(&tree::root().join("examples/job_queue")));
     files.push("examples/key_value_store.rs".into());
     files.push("examples/tests/examples/synced_log/mod.rs".into());
     assert_quotes("docs/manager.md", &files);

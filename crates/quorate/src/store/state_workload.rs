@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use quorate_store::{AnyState, StateFactory, StateWorkload};
+use quorate_store::{AnyState, StateFactory, StateWorkload, WorkloadParts};
 use quorate_types::Rng;
 
 use super::PartitionState;
@@ -27,11 +27,12 @@ pub fn state_workload<S: PartitionState, C: Into<Bytes>, T: Debug>(
         let state: &WithScratch<S> = (state as &dyn Any).downcast_ref().expect("one type");
         format!("{:?}", view(&state.state))
     };
-    StateWorkload {
+    let parts = WorkloadParts {
         factory: Box::new(InDirectory(Factory::<S>::default(), directory.into())),
         command: Box::new(move |rng| command(rng).into()),
         view: Box::new(view),
-    }
+    };
+    parts.into_workload()
 }
 
 /// The simulator's own directories exist only in its memory.

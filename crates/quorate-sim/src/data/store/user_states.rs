@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use quorate_metadata::PartitionId;
-use quorate_store::{AnyState, CheckpointWriter, Entry, StateWorkload};
+use quorate_store::{AnyState, CheckpointWriter, Entry, StateWorkload, WorkloadParts};
 use quorate_types::{LeaderEpoch, Offset, Rng, catch_panic};
 
 use crate::violation::{CheckResult, InvariantViolation};
@@ -22,7 +22,7 @@ const APPLIES: &str = "your state applies each of your commands";
 type Outcome = (Bytes, String);
 
 pub(super) struct UserRun {
-    workload: StateWorkload,
+    workload: WorkloadParts,
     seed: u64,
     outcomes: Mutex<BTreeMap<(PartitionId, Offset, LeaderEpoch), Outcome>>,
     violation: OnceLock<InvariantViolation>,
@@ -30,6 +30,7 @@ pub(super) struct UserRun {
 
 impl UserRun {
     pub(super) fn new(seed: u64, workload: StateWorkload) -> UserRun {
+        let workload = WorkloadParts::of(workload);
         UserRun { workload, seed, outcomes: Mutex::default(), violation: OnceLock::new() }
     }
 
