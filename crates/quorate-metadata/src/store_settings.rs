@@ -7,12 +7,13 @@
 //! neither delete nor refuse entries, so each of the two counts only with a *confirmation*: a
 //! second key with the same value, which the controller writes when somebody sets the first key.
 
+use std::fmt;
 use std::time::Duration;
 
 use quorate_config::{
     MIN_INSYNC_REPLICAS, Scope, UNCLEAN_LEADER_ELECTION, config_key, config_keys, java,
 };
-use quorate_types::{NodeId, Offset};
+use quorate_types::{NodeId, Offset, Uuid};
 
 use crate::watermarks::has_watermarks;
 use crate::{ConfigKind, ConfigResource, ConfigValues, MetadataImage};
@@ -25,7 +26,9 @@ pub const MAX_ENTRY_BYTES: usize = 4 << 20;
 
 const CLEANUP_POLICY: &str = "cleanup.policy";
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
-const RETENTION_BYTES: &str = "retention.bytes";
+
+/// The key of a topic's retention by size.
+pub const RETENTION_BYTES: &str = "retention.bytes";
 
 /// The key of a topic's retention by time.
 pub const RETENTION_MS: &str = "retention.ms";
@@ -36,6 +39,15 @@ pub const TRIMMING_PAUSED_CONFIG: &str = "quorate.store.trimming.paused";
 /// The differences between replies that an operator accepts for a topic, each as `INDEX@OFFSET`,
 /// with slashes between them. A difference that arises later has another offset, and stops again.
 pub const ACCEPTED_DIFFERENCES_CONFIG: &str = "quorate.store.accepted.differences";
+
+/// The [`RestoreMark`] of a topic, as `loading:BACKUP` or `copying:BACKUP`.
+pub const RESTORE_CONFIG: &str = "quorate.store.restore";
+
+/// The replicas that the partitions of a marked topic get back, such as `11,12,13/12,13,11`.
+pub const RESTORED_REPLICAS_CONFIG: &str = "quorate.store.restore.replicas";
+
+/// The limit of [`RESTORED_REPLICAS_CONFIG`].
+pub const MAX_RESTORED_REPLICAS_BYTES: usize = 30_000;
 
 /// The keys that hold wherever they are set. A store syncs each entry, which meets any `flush.*`.
 const OBEYED_EVERYWHERE: [&str; 3] = [MIN_INSYNC_REPLICAS, "flush.messages", "flush.ms"];
@@ -73,6 +85,47 @@ impl StoreSettings {
             max_entry_bytes: max_entry_bytes.min(MAX_ENTRY_BYTES as u64) as usize,
         }
     }
+}
+
+/// Says that a restore is filling a topic, which has no clients meanwhile.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RestoreMark {
+    /// The id of the backup.
+    pub backup: Uuid,
+    /// Whether the nodes accept the backup's data. Afterwards they copy it to the other replicas.
+    pub is_loading: bool,
+}
+
+impl RestoreMark {
+    /// A value that no restore has written still keeps the clients out.
+    pub fn of_topic(configs: &ConfigValues) -> Option<RestoreMark> {
+        let (phase, backup) = configs.get(RESTORE_CONFIG)?.split_once(':').unwrap_or_default();
+        Some(RestoreMark {
+            backup: backup.parse().unwrap_or_default(),
+            is_loading: phase == "loading",
+        })
+    }
+}
+
+impl fmt::Display for RestoreMark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", if self.is_loading { "loading" } else { "copying" }, self.backup)
+    }
+}
+
+/// Whether the topic with this name has a [`RestoreMark`].
+pub fn is_being_restored(image: &MetadataImage, topic: &str) -> bool {
+    image.configs().topic_config(topic, RESTORE_CONFIG).is_some()
+}
+
+/// The settings of a topic that have an effect, and would mean the same for another topic.
+pub fn portable_settings(configs: &ConfigValues) -> impl Iterator<Item = (&str, &str)> {
+    configs.iter().filter(|(name, value)| {
+        // An unconfirmed value would be confirmed in the other topic. A throttle names nodes.
+        let is_ignored = lacks_confirmation(configs, name) && !value.trim().starts_with('-');
+        let is_local = name.starts_with("quorate.store.") || name.ends_with(".throttled.replicas");
+        !is_ignored && !is_local && is_obeyed(&ConfigResource::topic(""), name, value)
+    })
 }
 
 /// The offsets that [`ACCEPTED_DIFFERENCES_CONFIG`] has for the partition with this index.

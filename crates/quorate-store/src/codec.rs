@@ -73,6 +73,15 @@ pub(crate) trait GetField: Buf + Sized {
         Ok(self.copy_to_bytes(length))
     }
 
+    /// Reads the index of one of the values.
+    fn get_one_of<T: Copy, const N: usize>(&mut self, values: [T; N]) -> Result<T, Malformed> {
+        values.get(usize::from(self.try_get_u8()?)).copied().ok_or(Malformed)
+    }
+
+    fn get_text(&mut self) -> Result<String, Malformed> {
+        String::from_utf8(self.get_sized()?.into()).map_err(|_| Malformed)
+    }
+
     /// Reads a count and so many items. The memory grows with the items that are really there.
     fn get_list<T>(
         &mut self,

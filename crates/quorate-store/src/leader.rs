@@ -15,6 +15,7 @@ use quorate_broker::replicas::{
     FetchedData, LogPosition, PartitionReplica, ReplicaFetchRequest, ReplicaFetchResponse,
     ReplicaLog, SharedIsr,
 };
+use quorate_metadata::__private::store_settings::RestoreMark;
 use quorate_types::{ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, WallTime};
 
 use crate::callers::StoreCaller;
@@ -61,6 +62,8 @@ pub(crate) struct PendingWrite {
 #[derive(Debug)]
 pub(crate) struct Leader {
     pub isr: SharedIsr,
+    /// A change of the topic's mark replaces this value, so that no earlier write is appended.
+    pub mark: Option<RestoreMark>,
     epoch: LeaderEpoch,
     epoch_start: Offset,
     queued: VecDeque<PendingWrite>,
@@ -89,11 +92,17 @@ pub(crate) struct Leader {
 }
 
 impl Leader {
-    pub(crate) fn new(isr: SharedIsr, has_state: bool) -> Leader {
+    pub(crate) fn new(
+        isr: SharedIsr,
+        log_end: Offset,
+        mark: Option<RestoreMark>,
+        has_state: bool,
+    ) -> Leader {
         Leader {
+            mark,
             epoch: isr.leader_epoch(),
             epoch_start: isr.epoch_start(),
-            wakes: Wakes::new(isr.epoch_start()),
+            wakes: Wakes::new(log_end),
             isr,
             queued: VecDeque::new(),
             appended: Vec::new(),
@@ -129,7 +138,9 @@ impl Leader {
 
     /// Queues the command that the state asks for, if that is due.
     pub(crate) fn on_wake(&mut self, wake: &(Offset, Wake), round: &mut Round) {
-        if let Some((caller, id)) = self.wakes.poll(wake, round) {
+        if self.mark.is_none()
+            && let Some((caller, id)) = self.wakes.poll(wake, round)
+        {
             self.queued.push_back(PendingWrite { caller, id, data: wake.1.command.clone() });
         }
     }
@@ -207,7 +218,11 @@ impl Leader {
             self.queued.drain(..).for_each(|write| round.fail(&write.caller, error.clone()));
         }
         self.append_batch(replica, round);
-        self.commit_earlier_epochs(replica, round);
+
+        // An empty entry would take the offset of an imported one.
+        if !self.mark.is_some_and(|mark| mark.is_loading) {
+            self.commit_earlier_epochs(replica, round);
+        }
         self.serve_fetches(replica, round);
 
         // Rule 1 of the store. An earlier leader may have committed the entries before this epoch.

@@ -20,6 +20,7 @@
 //! | `replica` | gives one partition its role, its syncs and its watermark |
 //! | `retention` | removes the entries that are due |
 //! | `leader`, `follower`, `reads` | serve the writes, fetches and reads of that partition |
+//! | `backup` | exports the partition for a backup, and imports one |
 //! | `state` | applies the entries to the user's state, and writes and copies its checkpoints |
 //! | `wakes` | submits the commands that a state asks for |
 //! | `mender` | exchanges the entries that damaged logs lack |
@@ -30,6 +31,7 @@
 //! | `log` | stores the entries and the checkpoint, knows their epochs and writers, and removes them only with a proof |
 //! | `watermarks` | stores how far each log is committed, so that a log notices a loss |
 //! | `receipt` | the checksum of a state's replies |
+//! | `backup_messages` | the protocol between a node and the commands for backups |
 //! | `unreadable` | tells a lost block from a disk that cannot read for a while |
 //!
 //! [`PartitionReplica`](quorate_broker::replicas::PartitionReplica) makes all decisions about
@@ -59,8 +61,9 @@
 //!     the entry.
 //! 11. **Only jobs touch files.** So a disk that hangs stops neither the timeouts nor the other
 //!     topics, and the broker, which watches the jobs, can tell the controller.
-//! 12. **Only the replicas of a partition exchange its entries and checkpoints.** A refusal ends no
-//!     attempt, because the metadata of the refusing node may lag behind a move.
+//! 12. **Only the replicas of a partition exchange its entries and checkpoints,** apart from
+//!     backups. A refusal ends no attempt, because the metadata of the refusing node may lag behind
+//!     a move.
 //!
 //! # Locks
 //!
@@ -104,6 +107,8 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+mod backup;
+mod backup_messages;
 mod callers;
 mod codec;
 mod copies;
@@ -139,6 +144,13 @@ mod wakes;
 mod watermarks;
 mod writers;
 
+pub use backup::{
+    BackupContents, BackupHeader, BackupPart, BackupReader, BackupWriter, PartitionBackup,
+};
+pub use backup_messages::{
+    BackupHello, BackupRefusal, BackupRequest, BackupResponse, ImportedPart, LeaderDescription,
+    NextStep, StateOutcome,
+};
 pub use callers::StoreCaller;
 pub use hosted::{HostedReplicas, ReplicaProgress};
 pub use jobs::{MAX_JOBS, StoreJob, StoreJobResult};

@@ -329,7 +329,7 @@ fn get_supply(bytes: &mut Bytes) -> Result<Option<Supply>, Malformed> {
 
 fn get_follower_state(bytes: &mut Bytes) -> Result<FollowerState, Malformed> {
     let all = [StateReadiness::Ready, StateReadiness::Cold, StateReadiness::Incomplete];
-    let readiness = *all.get(usize::from(bytes.try_get_u8()?)).ok_or(Malformed)?;
+    let readiness = bytes.get_one_of(all)?;
     let applied = Some(bytes.get_offset()? - 1).filter(|end| *end >= Offset::ZERO);
     Ok(FollowerState { readiness, applied })
 }

@@ -9,6 +9,8 @@ use quorate_broker::replicas::{LogPosition, PartitionReplica, ReplicaLog, Unconf
 use quorate_metadata::PartitionId;
 use quorate_types::{MonoTime, Offset};
 
+use crate::backup::Cursor;
+use crate::backup_messages::BackupResponse;
 use crate::callers::StoreCaller;
 use crate::leader::IDLE_POLL_INTERVAL;
 use crate::log::SegmentLog;
@@ -50,6 +52,10 @@ pub(crate) enum ReadKind {
     /// Waits for an entry until this time.
     Next(MonoTime),
     State(StateRead),
+    Export {
+        cursor: Cursor,
+        has_state: bool,
+    },
 }
 
 impl PendingRead {
@@ -179,7 +185,9 @@ impl Reads {
         for read in std::mem::take(&mut self.ready) {
             let needs_file =
                 read.from < replica.high_watermark() && !replica.log().has_in_memory(read.from);
-            let needs_file = needs_file || read.from < replica.log().start().offset;
+            let needs_file = needs_file
+                || read.from < replica.log().start().offset
+                || matches!(read.kind, ReadKind::Export { .. });
             match is_fresh(replica, &read, round.partition) {
                 Ok(true) if needs_file => self.due.push_back(read),
                 _ => _ = self.respond(replica, read, round),
@@ -227,6 +235,12 @@ impl Reads {
                     LogPosition { offset, last_epoch: replica.log().epoch_at(offset - 1) };
                 round.queries.push(Query { caller: read.caller, position, read: Some(function) });
                 return 0;
+            }
+            Ok(true) if let ReadKind::Export { cursor, has_state } = read.kind => {
+                let response =
+                    cursor.export(replica, has_state).unwrap_or_else(BackupResponse::Refused);
+                round.respond(&read.caller, Ok(StoreResponse::Backup(response)));
+                return MAX_READ_BYTES;
             }
             Ok(true) => Some(read_entries(replica, round.partition, &read)),
             Ok(false) => None,

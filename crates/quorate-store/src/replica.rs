@@ -10,10 +10,14 @@ use quorate_broker::__private::store::{LogDescription, ReplicaAccess, StoreLink,
 use quorate_broker::replicas::{
     AssignedReplica, LeadershipCheck, PartitionReplica, ReplicaLog, ReplicaRole,
 };
-use quorate_metadata::__private::store_settings::{StoreSettings, accepted_differences};
+use quorate_metadata::__private::store_settings::{
+    RestoreMark, StoreSettings, accepted_differences,
+};
 use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Offset};
 
+use crate::backup::{Cursor, Imports};
+use crate::backup_messages::{BackupRequest, BackupResponse, LeaderDescription, StateOutcome};
 use crate::callers::StoreCaller;
 use crate::follower::Follower;
 use crate::leader::{Leader, MAX_BATCH_WRITES, PendingWrite, refuse_fetch};
@@ -21,7 +25,7 @@ use crate::log::{FinishedSync, SegmentLog};
 use crate::mender::{Mender, refuse_supply};
 use crate::messages::Body;
 use crate::reads::{PendingRead, ReadKind, Reads};
-use crate::requests::{MAX_ENTRY_BYTES, StoreError, StoreRequest};
+use crate::requests::{MAX_ENTRY_BYTES, StoreError, StoreRequest, StoreResponse};
 use crate::retention::Retention;
 use crate::round::{POLL_INTERVAL, Round};
 use crate::state::{ReplicaState, RoleView};
@@ -81,6 +85,8 @@ pub(crate) struct StoreReplica {
     described_trust: LogTrust,
     retention: Retention,
     max_entry_bytes: usize,
+    mark: Option<RestoreMark>,
+    imports: Imports,
 }
 
 impl StoreReplica {
@@ -101,6 +107,8 @@ impl StoreReplica {
             sync_retry_at: None,
             retention: Retention::unknown(),
             max_entry_bytes: MAX_ENTRY_BYTES,
+            mark: None,
+            imports: Imports::default(),
         }
     }
 
@@ -140,16 +148,39 @@ impl StoreReplica {
         limits.bytes = limits.bytes.min(segment_bytes);
         self.replica.log_mut().set_segment_limits(limits);
         self.reads.is_in_sync = is_in_isr(assigned);
+        self.set_mark(RestoreMark::of_topic(&assigned.configs), round);
 
         let role = match (&assigned.role, &self.role) {
-            (ReplicaRole::Leader(isr), Role::Leader(leader)) if *isr == leader.isr => return,
+            (ReplicaRole::Leader(isr), Role::Leader(leader))
+                if *isr == leader.isr && self.mark == leader.mark =>
+            {
+                return;
+            }
             (ReplicaRole::Leader(isr), _) => {
-                Role::Leader(Leader::new(isr.clone(), self.state.is_some()))
+                let (end, has_state) = (self.replica.log().end(), self.state.is_some());
+                Role::Leader(Leader::new(isr.clone(), end, self.mark, has_state))
             }
             (ReplicaRole::Follower(leader), _) => Role::Follower(Follower::new(leader.clone())),
             (ReplicaRole::Idle, _) => Role::Idle,
         };
         self.set_role(role, round);
+    }
+
+    fn set_mark(&mut self, mark: Option<RestoreMark>, round: &mut Round) {
+        if std::mem::replace(&mut self.mark, mark) == mark {
+            return;
+        }
+        self.imports.stop(round);
+
+        // A consumer that waits would get the first restored entries.
+        if self.is_loading() {
+            self.reads.refuse_all(round);
+            self.state.iter_mut().for_each(|state| state.stop(&self.replica, round));
+        }
+    }
+
+    fn is_loading(&self) -> bool {
+        self.mark.is_some_and(|mark| mark.is_loading)
     }
 
     /// A forced election can choose a replica that has copied a checkpoint, but not yet the entries
@@ -222,6 +253,7 @@ impl StoreReplica {
             self.set_role(Role::Idle, round);
         }
         self.reads.refuse_all(round);
+        self.imports.stop(round);
         self.mender.stop(&self.replica, round);
         self.state.iter_mut().for_each(|state| state.stop(&self.replica, round));
     }
@@ -254,6 +286,9 @@ impl StoreReplica {
 
         // A log that is only a prefix must not change, and acknowledges nothing.
         let is_whole = self.replica.log().cause_of_rest().is_none();
+        if is_whole {
+            self.imports.advance(&mut self.replica, self.mark, self.state.is_some(), round);
+        }
         let acknowledged = self.replica.high_watermark();
         match &mut self.role {
             Role::Leader(leader) => {
@@ -275,7 +310,10 @@ impl StoreReplica {
 
         self.begin_sync(round);
         self.reads.serve(&mut self.replica, round);
-        let trim_limit = is_whole.then(|| self.advance_state(acknowledged, round));
+
+        // A state would replace the receipt of the backup that is being loaded by its own.
+        let trim_limit =
+            (is_whole && !self.is_loading()).then(|| self.advance_state(acknowledged, round));
         for query in std::mem::take(&mut round.queries) {
             round.fail(&query.caller, StoreError::StateUnavailable);
         }
@@ -446,6 +484,13 @@ impl StoreReplica {
 
             (Input::Failed(error), _) => _ = self.replica.on_log_error(error),
 
+            (Input::Request(caller, StoreRequest::Backup(request)), Role::Leader(_)) => {
+                self.on_backup_request(caller, request, round);
+            }
+            (Input::Request(caller, _), _) if self.mark.is_some() => {
+                round.fail(&caller, StoreError::Restoring)
+            }
+
             (Input::Request(caller, StoreRequest::Write(id, data)), Role::Leader(leader)) => {
                 let bytes = data.len();
                 let is_unavailable =
@@ -503,6 +548,52 @@ impl StoreReplica {
             }
 
             (input, _) => input.refuse(round),
+        }
+    }
+
+    fn on_backup_request(
+        &mut self,
+        caller: StoreCaller,
+        request: BackupRequest,
+        round: &mut Round,
+    ) {
+        let response = match request {
+            BackupRequest::Describe => BackupResponse::Described(self.describe_leader(round)),
+            BackupRequest::Import(part) => return self.imports.parts.push((caller, part)),
+            BackupRequest::Export(_) if self.mark.is_some() => {
+                BackupResponse::Refused(StoreError::Restoring.into())
+            }
+            BackupRequest::Export(cursor) => match Cursor::decode(cursor) {
+                Ok(cursor) => {
+                    if let Some(state) = self.state.as_mut().filter(|_| cursor.is_in_checkpoint()) {
+                        state.on_export(round.now);
+                    }
+                    let freshness = cursor.freshness(round.partition);
+                    let kind = ReadKind::Export { cursor, has_state: self.state.is_some() };
+                    let read =
+                        PendingRead { caller, freshness, from: Offset::ZERO, max_bytes: 0, kind };
+                    return self.reads.add(&mut self.replica, read, round);
+                }
+                Err(malformed) => BackupResponse::Refused(malformed.into()),
+            },
+        };
+        round.respond(&caller, Ok(StoreResponse::Backup(response)));
+    }
+
+    fn describe_leader(&self, round: &Round) -> LeaderDescription {
+        let metadata = StoreLink(self.replica.directory()).replica(round.partition);
+        let end = self.replica.log().end();
+        LeaderDescription {
+            end,
+            committed: self.replica.high_watermark(),
+            is_marked: self.mark.is_some(),
+            replica_count: if metadata.has_min_isr { metadata.others.len() as u32 + 1 } else { 0 },
+            state: match self.state.as_ref().map(ReplicaState::status) {
+                None => StateOutcome::None,
+                Some(status) if status.has_failed() => StateOutcome::Failed,
+                Some(status) if status.applied() == Some(end) => StateOutcome::Serving,
+                Some(_) => StateOutcome::Pending,
+            },
         }
     }
 

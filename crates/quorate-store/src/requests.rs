@@ -6,6 +6,7 @@ use quorate_metadata::__private::store_settings;
 use quorate_metadata::PartitionId;
 use quorate_types::{ErrorCode, LeaderEpoch, Offset, Uuid, WallTime};
 
+use crate::backup_messages::{BackupRefusal, BackupRequest, BackupResponse, NextStep};
 use crate::user_state::StateRead;
 use crate::writers::decode_write;
 
@@ -175,6 +176,9 @@ pub enum StoreError {
         /// The token of the command.
         token: Token,
     },
+    /// The topic is being restored from a backup, and is not whole yet.
+    #[error("the topic is being restored; retry when `quorate topics restore` has ended")]
+    Restoring,
 }
 
 impl StoreError {
@@ -192,7 +196,7 @@ impl StoreError {
         use StoreError::*;
         match self {
             NotLeader | LeaderChanged | NotEnoughReplicas | TimedOut | Overloaded | OutOfSpace
-            | Unavailable | TooManyOpenFiles | StateUnavailable => true,
+            | Unavailable | TooManyOpenFiles | StateUnavailable | Restoring => true,
             TooLarge { .. }
             | IdSuperseded
             | IdTooOld
@@ -221,6 +225,12 @@ impl StoreError {
     }
 }
 
+impl From<StoreError> for BackupRefusal {
+    fn from(error: StoreError) -> BackupRefusal {
+        if error.is_retriable() { NextStep::Retry } else { NextStep::GiveUp }.because(error)
+    }
+}
+
 /// A request to the replica of one partition.
 #[derive(Debug)]
 pub enum StoreRequest {
@@ -239,6 +249,8 @@ pub enum StoreRequest {
     Next(Option<Token>),
     /// Reads the replica's state.
     ReadState(Freshness, StateRead),
+    /// A step of a backup or of a restore.
+    Backup(BackupRequest),
 }
 
 /// The result of a [`StoreRequest`].
@@ -252,4 +264,6 @@ pub enum StoreResponse {
     Applied(Token, Bytes),
     /// The function has run, after this write and before the next one.
     StateRead(Option<Token>),
+    /// The result of that step.
+    Backup(BackupResponse),
 }

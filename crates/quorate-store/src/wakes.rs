@@ -34,8 +34,8 @@ pub(crate) struct Wakes {
 }
 
 impl Wakes {
-    pub(crate) fn new(epoch_start: Offset) -> Wakes {
-        Wakes { min_applied: epoch_start, not_before: MonoTime::ZERO, attempt: None }
+    pub(crate) fn new(log_end: Offset) -> Wakes {
+        Wakes { min_applied: log_end, not_before: MonoTime::ZERO, attempt: None }
     }
 
     /// Takes what the state has asked for when it had applied the entries before `applied`. Returns

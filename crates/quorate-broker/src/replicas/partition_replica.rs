@@ -628,6 +628,13 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         Ok(AppendedEntry { offset, end, isr })
     }
 
+    /// Appends the entries of a backup as they are, or notes that the log has skipped some.
+    pub(super) fn append_restored(&mut self, entries: &[LogEntry]) -> Result<(), ErrorCode> {
+        let isr = self.leader_isr(None)?;
+        isr.on_append(self.log.end());
+        if entries.is_empty() { Ok(()) } else { self.append_as_leader(&isr, entries) }
+    }
+
     fn append_as_leader(&mut self, isr: &SharedIsr, entries: &[LogEntry]) -> Result<(), ErrorCode> {
         if !self.directory.admit(Append::Entries, entries) {
             return Err(ErrorCode::KafkaStorageError);

@@ -40,6 +40,8 @@ pub trait ReplicaAccess<L> {
     fn drop_unsynced(&mut self, end: Offset) -> Result<(), ErrorCode>;
     /// Appends the entry that commits the entries of earlier epochs.
     fn append_empty(&mut self) -> Result<(), ErrorCode>;
+    /// Appends the entries of a backup to a partition's only replica.
+    fn append_restored(&mut self, entries: &[LogEntry]) -> Result<(), ErrorCode>;
     /// Reads committed entries in any role.
     fn read_to_high_watermark(
         &mut self,
@@ -93,6 +95,10 @@ impl<L: ReplicaLog> ReplicaAccess<L> for PartitionReplica<L> {
 
     fn append_empty(&mut self) -> Result<(), ErrorCode> {
         self.append_empty()
+    }
+
+    fn append_restored(&mut self, entries: &[LogEntry]) -> Result<(), ErrorCode> {
+        self.append_restored(entries)
     }
 
     fn read_to_high_watermark(

@@ -8,6 +8,8 @@
 //! |---|---|---|
 //! | a router | READ | `quorate:router` |
 //! | an observer | READ | `quorate:observer` |
+//! | the backup of a store's topic | READ | `quorate:backup` |
+//! | its restore | WRITE | `quorate:backup` |
 //! | the worker with id 7 | WRITE | `quorate:worker:7` |
 //! | the broker with id 7 | WRITE | `quorate:broker:7` |
 //!

@@ -53,6 +53,13 @@ pub(crate) struct Checkpoint {
     pub bytes: u64,
 }
 
+/// Where a read of a checkpoint continues, and the checksum of all blocks before that position.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Bookmark {
+    pub position: u64,
+    pub checksum: u32,
+}
+
 /// What a job needs to use the checkpoints of a log without a lock.
 #[derive(Debug, Clone)]
 pub(crate) struct CheckpointFiles {
@@ -157,6 +164,32 @@ impl CheckpointFile {
         Ok((history, (replies, checksum), reader))
     }
 
+    /// A reader for the next piece, unless the bookmark belongs to another checkpoint.
+    pub(crate) fn resume(&self, at: Bookmark) -> io::Result<Option<CheckpointReader<'_>>> {
+        if !at.position.is_multiple_of(STORED_BLOCK_BYTES)
+            || self.bookmark(at.position)? != Some(at)
+        {
+            return Ok(None);
+        }
+        let (piece, block) = Default::default();
+        let mut reader = CheckpointReader {
+            file: self,
+            on_progress: &|| Ok(()),
+            next: Some(at.position),
+            piece,
+            block,
+        };
+        reader.load_piece()?;
+        Ok(Some(reader))
+    }
+
+    fn bookmark(&self, position: u64) -> io::Result<Option<Bookmark>> {
+        let mut bytes = [0; 4];
+        let length = read_full(&*self.file, position.saturating_sub(4), &mut bytes);
+        let length = length.map_err(|error| self.damage(&format!("it cannot be read: {error}")))?;
+        Ok((length == 4).then(|| Bookmark { position, checksum: u32::from_be_bytes(bytes) }))
+    }
+
     pub(crate) fn damage(&self, problem: &str) -> io::Error {
         classify(&self.path, io::Error::new(io::ErrorKind::InvalidData, problem))
     }
@@ -173,6 +206,25 @@ pub(crate) struct CheckpointReader<'a> {
 }
 
 impl CheckpointReader<'_> {
+    /// The rest of the current piece, and where the next one begins, if there is one.
+    pub(crate) fn finish_piece(mut self) -> io::Result<(Bytes, Option<Bookmark>)> {
+        let (next, mut bytes) =
+            (self.next.take(), Vec::with_capacity(BLOCK_BYTES + self.piece.len()));
+        self.read_to_end(&mut bytes)?;
+        let bookmark = |at| self.file.bookmark(at)?.ok_or_else(|| self.file.damage("it is cut"));
+        Ok((bytes.into(), next.map(bookmark).transpose()?))
+    }
+
+    fn load_piece(&mut self) -> io::Result<()> {
+        if let Some(position) = self.next.filter(|_| self.piece.is_empty()) {
+            (self.on_progress)()?;
+            self.piece = self.file.read_piece(position)?;
+            let end = position + self.piece.len() as u64;
+            self.next = end.is_multiple_of(STORED_BLOCK_BYTES).then_some(end);
+        }
+        Ok(())
+    }
+
     fn read_field(&mut self, length: usize) -> io::Result<Bytes> {
         let mut bytes = Vec::new();
         if self.take(length as u64).read_to_end(&mut bytes)? < length {
@@ -190,12 +242,7 @@ impl CheckpointReader<'_> {
 impl Read for CheckpointReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.block.is_empty() {
-            if let Some(position) = self.next.filter(|_| self.piece.is_empty()) {
-                (self.on_progress)()?;
-                self.piece = self.file.read_piece(position)?;
-                let end = position + self.piece.len() as u64;
-                self.next = end.is_multiple_of(STORED_BLOCK_BYTES).then_some(end);
-            }
+            self.load_piece()?;
             self.block = self.piece.split_to(self.piece.len().min(STORED_BLOCK_BYTES as usize));
             self.block.truncate(self.block.len().saturating_sub(4));
         }
@@ -237,13 +284,12 @@ impl Draft {
         self.file.file.sync().map_err(|error| classify(&self.file.path, error))
     }
 
-    /// Writes a whole checkpoint.
-    pub(crate) fn write(
-        &mut self,
+    /// Writes the header, and returns the writer for the state's own bytes.
+    pub(crate) fn begin<P: Fn() -> io::Result<()>>(
+        self,
         (history, replies, of_replies): (&LogHistory, &[u8], Option<Checksum>),
-        write_state: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-        on_progress: OnProgress<'_>,
-    ) -> io::Result<()> {
+        on_progress: P,
+    ) -> io::Result<BlockWriter<P>> {
         let mut header = Vec::new();
         header.put_u16(if of_replies.is_some() { FORMAT_VERSION } else { 1 });
         header.put_position(history.end());
@@ -255,12 +301,7 @@ impl Draft {
         let mut writer =
             BlockWriter { draft: self, on_progress, block: Vec::new(), checksum, error: None };
         writer.write_all(&header)?;
-        write_state(&mut writer)?;
-
-        if writer.block.len() == BLOCK_BYTES {
-            writer.end_block()?;
-        }
-        writer.end_block()
+        Ok(writer)
     }
 }
 
@@ -272,16 +313,25 @@ impl Drop for Draft {
     }
 }
 
-struct BlockWriter<'a> {
-    draft: &'a mut Draft,
-    on_progress: OnProgress<'a>,
+#[derive(Debug)]
+pub(crate) struct BlockWriter<P> {
+    draft: Draft,
+    on_progress: P,
     block: Vec<u8>,
     checksum: u32,
     /// A state may ignore an error, as a dropped `BufWriter` does, so the first one is repeated.
     error: Option<String>,
 }
 
-impl BlockWriter<'_> {
+impl<P: Fn() -> io::Result<()>> BlockWriter<P> {
+    pub(crate) fn finish(mut self) -> io::Result<Draft> {
+        if self.block.len() == BLOCK_BYTES {
+            self.end_block()?;
+        }
+        self.end_block()?;
+        Ok(self.draft)
+    }
+
     fn end_block(&mut self) -> io::Result<()> {
         if let Some(text) = &self.error {
             return Err(io::Error::other(text.clone()));
@@ -297,7 +347,7 @@ impl BlockWriter<'_> {
     }
 }
 
-impl Write for BlockWriter<'_> {
+impl<P: Fn() -> io::Result<()>> Write for BlockWriter<P> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.block.len() == BLOCK_BYTES {
             self.end_block()?;

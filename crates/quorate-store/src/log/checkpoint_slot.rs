@@ -14,7 +14,7 @@ use super::{
     SegmentLog,
 };
 use crate::epochs::Epochs;
-use crate::io_errors::{catch_damage, classify, is_damage};
+use crate::io_errors::{catch_damage, classify};
 use crate::receipt::Receipt;
 
 /// The checkpoint of one log, whether or not it fits that log.
@@ -64,13 +64,16 @@ impl CheckpointSlot {
         if position >= length || !position.is_multiple_of(STORED_BLOCK_BYTES) {
             return Ok(Bytes::new());
         }
-        match self.files.open().and_then(|file| file.read_piece(position)) {
-            Err(error) if is_damage(&error) => {
-                self.on_damaged(&error);
-                Ok(Bytes::new())
-            }
-            result => result,
-        }
+        Ok(self.read(|file| file.read_piece(position))?.unwrap_or_default())
+    }
+
+    /// Reads from the file. Returns `None` if it is damaged.
+    pub(crate) fn read<T>(
+        &mut self,
+        read: impl FnOnce(&CheckpointFile) -> io::Result<T>,
+    ) -> io::Result<Option<T>> {
+        let result = catch_damage(self.files.open().and_then(|file| read(&file)))?;
+        Ok(result.inspect_err(|damage| self.on_damaged(damage)).ok())
     }
 
     /// Reads the next piece from the device, and returns its bytes, or 0 after the last one.

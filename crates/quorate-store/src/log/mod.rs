@@ -43,7 +43,9 @@ use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_storage::vfs::OpenMode;
 use quorate_types::{LeaderEpoch, Offset};
 
-pub(crate) use self::checkpoint::{Checkpoint, CheckpointFile, CheckpointFiles, Draft};
+pub(crate) use self::checkpoint::{
+    BlockWriter, Bookmark, Checkpoint, CheckpointFile, CheckpointFiles, Draft,
+};
 use self::checkpoint_slot::CheckpointSlot;
 pub use self::files::is_log_file;
 pub(crate) use self::files::{LogFile, LogFiles, NO_PARTITION, parse_stray};

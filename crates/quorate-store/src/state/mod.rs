@@ -195,6 +195,11 @@ impl ReplicaState {
         self.transfer.as_ref().map_or(Offset::ZERO, |it| it.skip_limit(replica, round))
     }
 
+    /// A backup is copying the checkpoint.
+    pub(crate) fn on_export(&mut self, now: MonoTime) {
+        self.checkpoints.on_transfer(now);
+    }
+
     pub(crate) fn on_piece_request(&mut self, from: NodeId, request: PieceRequest) {
         self.piece_requests.retain(|(follower, _)| *follower != from);
         self.piece_requests.push((from, request));

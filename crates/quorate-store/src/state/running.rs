@@ -258,10 +258,11 @@ impl Captured {
     ) -> io::Result<Verified> {
         let draft = call(|| {
             progress.step()?;
-            let mut draft = restorer.files.create_draft(number)?;
+            let draft = restorer.files.create_draft(number)?;
             let header = (&self.history, &self.replies[..], self.checksum);
-            draft.write(header, self.write, &|| progress.step())?;
-            Ok(draft)
+            let mut writer = draft.begin(header, || progress.step())?;
+            (self.write)(&mut writer)?;
+            writer.finish()
         })?;
         restorer.verify(draft, progress)
     }

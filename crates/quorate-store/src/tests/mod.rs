@@ -1,5 +1,6 @@
 //! Three nodes of a store on simulated disks, whose messages and jobs a test can hold back.
 
+mod backups;
 mod damage;
 mod formats;
 mod journal;

@@ -26,7 +26,7 @@ pub(super) struct Program {
     panics_at_poison: AtomicBool,
     writes_bad_checkpoints: AtomicBool,
     /// The further bytes of each checkpoint.
-    padding: AtomicUsize,
+    pub padding: AtomicUsize,
     checkpoints: AtomicUsize,
     pub commands: AtomicUsize,
     /// The command `slow` waits for this lock.

@@ -6,6 +6,8 @@
 
 extern crate self as parking_lot;
 
+#[path = "../../src/backup_messages.rs"]
+mod backup_messages;
 #[path = "../../src/codec.rs"]
 mod codec;
 #[path = "../../src/epochs.rs"]
