@@ -1,13 +1,17 @@
 //! The keys that the configuration of a topic can have: Kafka's keys and user-defined keys.
 
 use quorate_config::{ConfigKey, ConfigType, Scope, config_key, config_keys};
-use quorate_metadata::__private::store_settings::ACCEPTED_DIFFERENCES_CONFIG;
+use quorate_metadata::__private::store_settings::{
+    ACCEPTED_DIFFERENCES_CONFIG, MAX_RESTORED_REPLICAS_BYTES, RESTORE_CONFIG,
+    RESTORED_REPLICAS_CONFIG,
+};
 use quorate_placement::LabelPlacer;
 
 /// The limit of each of the placer's keys. The placer parses the rules in every call.
 const MAX_RULE_BYTES: usize = 512;
 
 const MAX_DIFFERENCES_BYTES: usize = 8192;
+const MAX_MARK_BYTES: usize = 64;
 
 /// The topic configuration keys: Kafka's keys, the keys of the [`LabelPlacer`] and of a store, and
 /// any keys that were [added](Self::add).
@@ -19,7 +23,11 @@ pub struct TopicConfigKeys {
 impl Default for TopicConfigKeys {
     fn default() -> TopicConfigKeys {
         let of_placer = LabelPlacer::CONFIGS.into_iter().map(|(name, _)| (name, MAX_RULE_BYTES));
-        let own = of_placer.chain([(ACCEPTED_DIFFERENCES_CONFIG, MAX_DIFFERENCES_BYTES)]);
+        let own = of_placer.chain([
+            (ACCEPTED_DIFFERENCES_CONFIG, MAX_DIFFERENCES_BYTES),
+            (RESTORE_CONFIG, MAX_MARK_BYTES),
+            (RESTORED_REPLICAS_CONFIG, MAX_RESTORED_REPLICAS_BYTES),
+        ]);
         let own = own.map(|(name, max_bytes)| {
             // Internal keys are described only if they are set, so other topics have exactly
             // Kafka's keys.

@@ -4,6 +4,7 @@
 //! of the last. So the partitions are numbered, and the sample steps through the numbers by a large
 //! stride that shares no factor with their count. Each partition is then visited once in a round.
 
+use quorate_metadata::__private::store_settings::is_being_restored;
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_types::TopicId;
 
@@ -23,7 +24,11 @@ pub(super) struct Sample {
 impl Sample {
     /// Continues at the [position](Self::next_position) that an earlier sample has reached.
     pub(super) fn new(image: &MetadataImage, start: u64) -> Sample {
-        let replicated = image.topics().iter().filter(|topic| !topic.is_single_owner());
+        // A restore moves the replicas of its topic by itself.
+        let replicated = image
+            .topics()
+            .iter()
+            .filter(|topic| !topic.is_single_owner() && !is_being_restored(image, topic.name()));
         Sample::of_topics(replicated.map(|topic| (topic.id(), topic.partition_count())), start)
     }
 

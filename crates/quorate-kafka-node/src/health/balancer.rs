@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use quorate_controller::heartbeat::Sickness;
 use quorate_controller::{BalancerStatus, DiskStatus, RepairStatus, WaitReason};
-use quorate_metadata::__private::store_settings::{TRIMMING_PAUSED_CONFIG, is_trimming_paused};
-use quorate_metadata::MetadataImage;
+use quorate_metadata::__private::store_settings::{
+    TRIMMING_PAUSED_CONFIG, is_being_restored, is_trimming_paused,
+};
 use quorate_metadata::PartitionId;
 use quorate_metadata::balancing::{
     BrokerMark, DISK_RESERVE_CONFIG, PAUSED_CONFIG, REBALANCE_CONFIG, REPLACE_AFTER_CONFIG,
 };
+use quorate_metadata::{ConfigKind, MetadataImage};
 use quorate_protocol::extensions::LostEntries;
 use quorate_types::{DiskSpace, NodeId, TopicId};
 
@@ -96,6 +98,19 @@ pub fn balancer_problems(
         );
         let problem = Problem::new(ProblemKind::QuarantinedReplica, Some(node), summary);
         problems.push(with_topic(topic, problem));
+    }
+    let configured = image.configs().resources_of(ConfigKind::TOPIC);
+    let marked = configured.filter(|topic| is_being_restored(image, &topic.name));
+    for topic in marked.filter_map(|topic| image.topics().by_name(&topic.name)).take(MAX_EXAMPLES) {
+        let summary = format!(
+            "The restore of the topic {} is unfinished, so the topic serves nobody; unless `quorate topics \
+             restore` is still running, run that command again",
+            topic.id()
+        );
+        problems.push(with_topic(
+            topic.id(),
+            Problem::new(ProblemKind::UnfinishedRestore, None, summary),
+        ));
     }
     let states = status.state_problems.iter();
     let mut states = Vec::from_iter(states.map(|&(node, id, problem)| {

@@ -11,6 +11,7 @@
 use std::sync::Arc;
 
 use quorate_metadata::__private::Durability;
+use quorate_metadata::__private::store_settings::is_being_restored;
 use quorate_metadata::{ConfigResource, MetadataImage};
 
 use super::MAX_EXAMPLES;
@@ -57,7 +58,9 @@ impl DurabilityScan {
                 return false;
             }
 
-            let Some(first) = topic.partition(0).filter(|_| !topic.is_single_owner()) else {
+            let has_own_replicas =
+                !topic.is_single_owner() && !is_being_restored(&self.image, topic.name());
+            let Some(first) = topic.partition(0).filter(|_| has_own_replicas) else {
                 continue;
             };
             self.ignored_settings.check(&self.image, ConfigResource::topic(topic.name().clone()));

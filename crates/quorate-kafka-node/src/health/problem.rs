@@ -130,6 +130,8 @@ problem_kinds! {
     LostEntries = "lostEntries",
     /// A node of a store has quarantined a replica of a topic that exists.
     QuarantinedReplica = "quarantinedReplica",
+    /// A topic of a store has no clients, because its restore has not ended.
+    UnfinishedRestore = "unfinishedRestore",
 }
 
 impl ProblemKind {
