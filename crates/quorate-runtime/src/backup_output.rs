@@ -7,8 +7,8 @@
 //! | `-`, a named pipe, a character device, an open file such as `/dev/stdout` | is collected in memory, and then streamed |
 //! | a directory, a disk, a terminal, an open file that is not empty | is refused |
 //!
-//! A stream cannot be rewound when a backup begins again, so it gets nothing until the backup is
-//! complete.
+//! A stream cannot be rewound when a backup of the metadata begins again, so it gets nothing until
+//! that backup is complete. A [`BackupFile`] is never rewound, and passes its bytes on at once.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, IsTerminal, Write};
@@ -54,7 +54,11 @@ impl BackupOutput {
         BackupOutput::open_path(path).map_err(failed("write a backup to", path))
     }
 
-    fn open_path(path: &Path) -> io::Result<BackupOutput> {
+    /// Like [`open`](Self::open), for a caller that names the path by itself.
+    ///
+    /// # Errors
+    /// As that function.
+    pub fn open_path(path: &Path) -> io::Result<BackupOutput> {
         let target = follow_links(path)?;
         let metadata = fs::metadata(path).ok();
         let kind = metadata.as_ref().map(Metadata::file_type);
@@ -145,6 +149,83 @@ impl BackupOutput {
             }
         }
         Ok(info)
+    }
+}
+
+/// Receives a backup that is written from its first byte to its last. Dropping it cancels the
+/// backup.
+#[derive(Debug)]
+pub struct BackupFile {
+    file: File,
+    path: PathBuf,
+    /// The name of the file until it is complete; `None` for a stream.
+    draft: Option<PathBuf>,
+    started_at: WallTime,
+}
+
+impl BackupOutput {
+    /// The file that the backup would replace, if there is one.
+    ///
+    /// # Errors
+    /// If that file cannot be opened.
+    pub fn open_earlier(&self) -> io::Result<Option<File>> {
+        let has_content =
+            self.stream.is_none() && fs::metadata(&self.path).is_ok_and(|file| file.len() > 0);
+        has_content.then(|| File::open(&self.path)).transpose()
+    }
+
+    /// Begins a backup that needs no rewinding, at the time `started_at`.
+    ///
+    /// # Errors
+    /// If the file cannot be created.
+    pub fn into_file(self, started_at: WallTime) -> io::Result<BackupFile> {
+        let BackupOutput { path, stream } = self;
+        if let Some(Stream { file, .. }) = stream {
+            return Ok(BackupFile { file, path, draft: None, started_at });
+        }
+
+        let draft = path.with_added_extension(format!("{:016x}.tmp", os_seeded_rng().next_u64()));
+        OsVfs.open(&draft, OpenMode::Truncate)?;
+        Ok(BackupFile {
+            file: File::options().append(true).open(&draft)?,
+            path,
+            draft: Some(draft),
+            started_at,
+        })
+    }
+}
+
+impl BackupFile {
+    /// Syncs the backup, and gives it its name.
+    ///
+    /// # Errors
+    /// If one of the two fails.
+    pub fn finish(&mut self) -> io::Result<()> {
+        if self.file.metadata()?.is_file() {
+            self.file.sync_all()?;
+        }
+        let Some(draft) = &self.draft else {
+            return Ok(());
+        };
+        fs::rename(draft, &self.path)?;
+        let _ = remove_interrupted_backups(&self.path, self.started_at);
+        OsVfs.sync_dir(directory_of(&self.path))
+    }
+}
+
+impl Write for BackupFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Drop for BackupFile {
+    fn drop(&mut self) {
+        let _ = self.draft.as_ref().map(fs::remove_file);
     }
 }
 

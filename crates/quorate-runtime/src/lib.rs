@@ -138,7 +138,7 @@ pub mod tls;
 #[path = "no_tls.rs"]
 pub mod tls;
 
-pub use backup_output::BackupOutput;
+pub use backup_output::{BackupFile, BackupOutput};
 pub use bind::{SocketOptions, bind_listener};
 pub use bootstrap_directory::{
     BootstrapDirectory, empty_cluster_id, read_cluster_id, restored_cluster_id,

@@ -178,14 +178,25 @@ impl AdminClient {
                 })?;
             }
 
-            configs.push(AlterableConfig::set_or_delete(key, value));
+            configs.push((key, value));
         }
 
-        let resource = broker.map_or_else(ConfigResource::cluster, broker_resource);
+        self.set_configs(broker.map_or_else(ConfigResource::cluster, broker_resource), configs)
+            .await
+    }
+
+    /// Sets each key, or deletes it if its value is `None`.
+    pub(crate) async fn set_configs(
+        &self,
+        resource: ConfigResource,
+        changes: impl IntoIterator<Item = (&'static str, Option<String>)>,
+    ) -> Result<(), AdminError> {
+        let configs =
+            changes.into_iter().map(|(key, value)| AlterableConfig::set_or_delete(key, value));
         let resource = AlterConfigsResource {
             resource_type: resource.kind.0,
             resource_name: resource.name.to_string(),
-            configs,
+            configs: configs.collect(),
             ..Default::default()
         };
         let request =

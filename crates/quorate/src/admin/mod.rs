@@ -58,7 +58,7 @@ use crate::{ObserverError, ObserverSpec};
 /// permission that it needs if the controllers have an authorizer.
 #[derive(Debug, Clone)]
 pub struct AdminClient {
-    inner: ConfiguredClient,
+    pub(crate) inner: ConfiguredClient,
 }
 
 impl AdminClient {
@@ -148,6 +148,10 @@ impl AdminClient {
 
     /// Fetches the metadata as an observer, with every change that was acknowledged before.
     async fn read_metadata(&self) -> Result<MetadataImage, AdminError> {
+        first_image(self.observer_spec().await?, self.inner.timeout).await
+    }
+
+    pub(crate) async fn observer_spec(&self) -> Result<ObserverSpec, AdminError> {
         // The client finds its cluster first, so that a call cannot read one cluster and change
         // another.
         self.controller_versions().await?;
@@ -159,8 +163,7 @@ impl AdminClient {
         if let Some(cluster_id) = self.inner.client.cluster_id() {
             spec = spec.with_cluster_id(cluster_id);
         }
-
-        first_image(spec, self.inner.timeout).await
+        Ok(spec)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Creates topics.
+//! Creates topics, and moves their replicas.
 
 use quorate_controller::manager::is_transient;
 use quorate_protocol::messages::{ApiKey, CreateTopicsRequest, CreateTopicsResponse};
@@ -28,5 +28,48 @@ impl AdminClient {
             return Err(AdminError::IncompleteResponse { api: ApiKey::CreateTopics });
         };
         Ok(check_error(result.error_code, &result.error_message)?)
+    }
+}
+
+#[cfg(feature = "store")]
+impl AdminClient {
+    /// Begins to move each partition with an index to its nodes.
+    pub(crate) async fn reassign(
+        &self,
+        topic: &str,
+        moves: &[(i32, Vec<quorate_types::NodeId>)],
+    ) -> Result<(), AdminError> {
+        use quorate_protocol::messages::AlterPartitionReassignmentsRequest;
+        use quorate_protocol::messages::alter_partition_reassignments::{
+            ReassignablePartition, ReassignableTopic,
+        };
+
+        /// A controller limits the records of one request.
+        const MAX_MOVES: usize = 1000;
+
+        for moves in moves.chunks(MAX_MOVES) {
+            let partitions = moves.iter().map(|(index, nodes)| ReassignablePartition {
+                partition_index: *index,
+                replicas: Some(nodes.iter().map(|node| node.0).collect()),
+                ..Default::default()
+            });
+            let topic = ReassignableTopic {
+                name: topic.to_owned(),
+                partitions: partitions.collect(),
+                ..Default::default()
+            };
+            let request = AlterPartitionReassignmentsRequest {
+                timeout_ms: self.timeout_ms(),
+                topics: vec![topic],
+                ..Default::default()
+            };
+
+            let response = self.send(&request, |response| response.error_code).await?;
+            check_error(response.error_code, &response.error_message)?;
+            for partition in response.responses.iter().flat_map(|topic| &topic.partitions) {
+                check_error(partition.error_code, &partition.error_message)?;
+            }
+        }
+        Ok(())
     }
 }

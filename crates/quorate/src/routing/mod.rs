@@ -175,7 +175,7 @@ pub enum RouteError {
 #[derive(Clone)]
 pub struct Routes {
     images: watch::Receiver<MetadataImage>,
-    committed: Arc<CommittedMetadata>,
+    pub(crate) committed: Arc<CommittedMetadata>,
     metrics: MetricsReader<KafkaMetrics>,
 }
 

@@ -16,30 +16,32 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_metadata::MetadataImage;
 use quorate_metadata::authorizer::{
     AuthorizerConfig, BROKER_RESOURCE_PREFIX, ClientAuthorizer, Principal,
 };
 use quorate_runtime::tls::ClientTls;
 use quorate_runtime::{FrameReader, FrameWriter, PeerStream};
-use quorate_store::{Hello, MAX_MESSAGE_BYTES, Peer, PeerMessage};
+use quorate_store::{BackupHello, Hello, MAX_MESSAGE_BYTES, Peer, PeerMessage};
 use quorate_types::{Address, NodeId};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use super::PEERS_LABEL;
+use super::backup::BackupServer;
 use super::event_loop::Event;
+use super::{PEERS_LABEL, Store};
 use crate::BrokerHandle;
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_SILENCE: Duration = Duration::from_secs(3);
+pub(super) const MAX_SILENCE: Duration = Duration::from_secs(3);
 
 /// A stranger can hold only this much: so many connections, each with a frame of this size, for
 /// [`MAX_SILENCE`]. A further connection replaces the oldest one.
 const MAX_HANDSHAKES: usize = 64;
-const MAX_HELLO_BYTES: usize = 1024;
+pub(super) const MAX_HELLO_BYTES: usize = 1024;
 
 /// Handshakes share the thread with the commits, so their rate is limited.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(2);
@@ -82,17 +84,34 @@ pub(super) struct Connections {
     authorizer: AuthorizerConfig,
     has_states: bool,
     count: AtomicU64,
+    backups: BackupServer,
+}
+
+/// Who has opened a connection.
+enum Caller {
+    Follower(NodeId),
+    Backup(BackupHello, OwnedSemaphorePermit),
 }
 
 impl Connections {
     pub(super) fn new(
-        broker: BrokerHandle,
+        store: &Store,
         tls: Option<ClientTls>,
         authorizer: AuthorizerConfig,
         has_states: bool,
-        events: UnboundedSender<Event>,
     ) -> Connections {
-        Connections { broker, events, tls, authorizer, has_states, count: AtomicU64::new(0) }
+        let (broker, events) = (store.broker.clone(), store.events.clone());
+        let backups =
+            BackupServer::new(store.clone(), tls.is_some().then(|| authorizer.clone()), has_states);
+        Connections {
+            broker,
+            events,
+            tls,
+            authorizer,
+            has_states,
+            count: AtomicU64::new(0),
+            backups,
+        }
     }
 
     /// Accepts followers until the future is dropped.
@@ -114,8 +133,15 @@ impl Connections {
 
     async fn admit(self: Arc<Self>, socket: TcpStream) {
         let from = socket.peer_addr().map_or_else(|_| "a peer".to_owned(), |from| from.to_string());
-        match within_silence_limit(self.greet_follower(socket)).await {
-            Ok((stream, follower)) => {
+        match within_silence_limit(self.greet_caller(socket)).await {
+            Ok((stream, Caller::Backup(hello, permit))) => {
+                tokio::spawn(async move {
+                    let Err(error) = self.backups.serve(stream, &hello).await;
+                    tracing::debug!("the connection of a backup from {from} has ended: {error}");
+                    drop(permit);
+                });
+            }
+            Ok((stream, Caller::Follower(follower))) => {
                 tokio::spawn(async move {
                     let number = self.count.fetch_add(1, Ordering::Relaxed);
                     let error = self.serve(stream, Peer::Follower(follower), number).await;
@@ -129,28 +155,41 @@ impl Connections {
         }
     }
 
-    async fn greet_follower(&self, socket: TcpStream) -> io::Result<(PeerStream, NodeId)> {
+    async fn greet_caller(&self, socket: TcpStream) -> io::Result<(PeerStream, Caller)> {
         let mut stream = PeerStream::accept(socket, self.tls.as_ref()).await?;
         let hello = stream.reader.read(MAX_HELLO_BYTES, MAX_SILENCE).await;
-        let follower = hello.and_then(|frame| {
-            let hello = Hello::decode(&frame).map_err(io::Error::other)?;
-            if hello.leader != self.broker.id() || hello.cluster_id != self.broker.cluster_id() {
-                let text =
-                    "the address belongs to another node or cluster; check its configuration";
-                return Err(io::Error::other(text));
+        let caller = hello.and_then(|frame| {
+            if let Some(hello) = BackupHello::decode(&frame) {
+                self.check_destination(hello.node, hello.cluster_id.as_bytes())?;
+                return self
+                    .backups
+                    .admit(&stream, &hello)
+                    .map(|permit| Caller::Backup(hello, permit));
             }
+
+            let hello = Hello::decode(&frame).map_err(io::Error::other)?;
+            self.check_destination(hello.leader, &hello.cluster_id)?;
             self.authorize(hello.follower, stream.subject.as_deref(), stream.ip)?;
             if hello.has_states != self.has_states {
                 let text = "only one of the two nodes has states; give each kind its own cluster";
                 return Err(io::Error::other(text));
             }
-            Ok(hello.follower)
+            Ok(Caller::Follower(hello.follower))
         });
 
-        let refusal = follower.as_ref().err().map(io::Error::to_string).unwrap_or_default();
+        let refusal = caller.as_ref().err().map(io::Error::to_string).unwrap_or_default();
         let sent = stream.writer.write(refusal.as_bytes()).await.and(stream.writer.flush().await);
-        let follower = follower?;
-        sent.map(|()| (stream, follower))
+        let caller = caller?;
+        sent.map(|()| (stream, caller))
+    }
+
+    fn check_destination(&self, node: NodeId, cluster_id: &[u8]) -> io::Result<()> {
+        if node == self.broker.id() && cluster_id == self.broker.cluster_id().as_bytes() {
+            return Ok(());
+        }
+        Err(io::Error::other(
+            "the address belongs to another node or cluster; check its configuration",
+        ))
     }
 
     /// Connects to a leader after `delay`, and serves the connection until it ends.
@@ -167,54 +206,16 @@ impl Connections {
     }
 
     async fn greet_leader(&self, leader: NodeId) -> io::Result<PeerStream> {
-        let labels = self.broker.metadata().image.broker_settings(leader).labels;
-        let Some(address) = labels.get(PEERS_LABEL) else {
-            return Err(io::Error::other(format!(
-                "it has no label {PEERS_LABEL}, so it is not a node of a store, or Kafka's \
-                 controllers have not stored its labels"
-            )));
-        };
-        let address: Address = address.parse().map_err(io::Error::other)?;
-        let at_address = |error: io::Error| io::Error::other(format!("{address}: {error}"));
-
-        let mut stream =
-            PeerStream::connect(&address, self.tls.as_ref()).await.map_err(at_address)?;
-        self.authorize(leader, stream.subject.as_deref(), stream.ip)?;
         let cluster_id = self.broker.cluster_id().into();
         let hello =
             Hello { follower: self.broker.id(), leader, cluster_id, has_states: self.has_states };
-        stream.writer.write(&hello.encode()).await?;
-        stream.writer.flush().await.map_err(at_address)?;
-
-        let refusal = stream.reader.read(MAX_HELLO_BYTES, MAX_SILENCE).await.map_err(at_address)?;
-        if !refusal.is_empty() {
-            let reason = String::from_utf8_lossy(&refusal);
-            return Err(io::Error::other(format!("{address} refuses: {reason:?}")));
-        }
-        Ok(stream)
+        let (image, tls) = (self.broker.metadata().image, self.tls.as_ref());
+        greet_node(&image, leader, tls.map(|tls| (tls, &self.authorizer)), &hello.encode()).await
     }
 
-    /// Checks that the other side may speak for `node`.
     fn authorize(&self, node: NodeId, subject: Option<&str>, ip: IpAddr) -> io::Result<()> {
-        let image = self.broker.metadata().image;
-        if self.tls.is_some() {
-            let principal = Principal::user(subject.unwrap_or_default());
-            let host = ip.to_string();
-            let client =
-                ClientAuthorizer::new(Some(&self.authorizer), None, &image, &principal, &host);
-            if subject.is_none() || !client.allows_broker(node) {
-                return Err(io::Error::other(format!(
-                    "{:?} needs an ACL that allows Write on the topic {BROKER_RESOURCE_PREFIX}{node}",
-                    principal.to_string()
-                )));
-            }
-        }
-
-        // An ACL for a prefix would otherwise allow any number of connections.
-        if image.broker(node).is_none() {
-            return Err(io::Error::other(format!("broker {node} is not registered")));
-        }
-        Ok(())
+        let authorizer = self.tls.as_ref().map(|_| &self.authorizer);
+        authorize(&self.broker.metadata().image, authorizer, node, subject, ip)
     }
 
     /// Carries the messages of an open connection. Returns why it has ended.
@@ -264,6 +265,65 @@ impl Connections {
             }
         }
     }
+}
+
+/// Connects to the port for peers of a node, and sends the first frame. The node's own refusal has
+/// the kind `PermissionDenied`.
+pub(super) async fn greet_node(
+    image: &MetadataImage,
+    node: NodeId,
+    security: Option<(&ClientTls, &AuthorizerConfig)>,
+    hello: &[u8],
+) -> io::Result<PeerStream> {
+    let labels = image.broker_settings(node).labels;
+    let Some(address) = labels.get(PEERS_LABEL) else {
+        return Err(io::Error::other(format!(
+            "it has no label {PEERS_LABEL}, so it is not a node of a store, or Kafka's \
+             controllers have not stored its labels"
+        )));
+    };
+    let address: Address = address.parse().map_err(io::Error::other)?;
+    let at_address = |error: io::Error| io::Error::other(format!("{address}: {error}"));
+
+    let (tls, authorizer) = security.unzip();
+    let mut stream = PeerStream::connect(&address, tls).await.map_err(at_address)?;
+    authorize(image, authorizer, node, stream.subject.as_deref(), stream.ip)?;
+    stream.writer.write(hello).await?;
+    stream.writer.flush().await.map_err(at_address)?;
+
+    let refusal = stream.reader.read(MAX_HELLO_BYTES, MAX_SILENCE).await.map_err(at_address)?;
+    if !refusal.is_empty() {
+        let text = format!("{address} refuses: {:?}", String::from_utf8_lossy(&refusal));
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
+    }
+    Ok(stream)
+}
+
+/// Checks that the other side may speak for `node`. A connection without TLS has no authorizer.
+fn authorize(
+    image: &MetadataImage,
+    authorizer: Option<&AuthorizerConfig>,
+    node: NodeId,
+    subject: Option<&str>,
+    ip: IpAddr,
+) -> io::Result<()> {
+    if authorizer.is_some() {
+        let principal = Principal::user(subject.unwrap_or_default());
+        let host = ip.to_string();
+        let client = ClientAuthorizer::new(authorizer, None, image, &principal, &host);
+        if subject.is_none() || !client.allows_broker(node) {
+            return Err(io::Error::other(format!(
+                "{:?} needs an ACL that allows Write on the topic {BROKER_RESOURCE_PREFIX}{node}",
+                principal.to_string()
+            )));
+        }
+    }
+
+    // An ACL for a prefix would otherwise allow any number of connections.
+    if image.broker(node).is_none() {
+        return Err(io::Error::other(format!("broker {node} is not registered")));
+    }
+    Ok(())
 }
 
 async fn send_frames(

@@ -51,6 +51,7 @@
 //! to the other nodes. It touches no file: the writes, the syncs, the reads and the code of a state
 //! run as jobs in a pool.
 
+mod backup;
 mod connections;
 mod event_loop;
 #[cfg(feature = "http")]
@@ -77,13 +78,14 @@ use quorate_metadata::PartitionId;
 pub use quorate_store::StateWorkload;
 #[doc(inline)]
 pub use quorate_store::{
-    Entry, Freshness, MAX_ENTRY_BYTES, ReplicaProgress, StateProgress, StoreError, Token, Wake,
-    WriteId,
+    Entry, Freshness, MAX_ENTRY_BYTES, PartitionBackup, ReplicaProgress, StateProgress, StoreError,
+    Token, Wake, WriteId,
 };
 use quorate_store::{HostedReplicas, StoreCaller, StoreRequest, StoreResponse};
 use quorate_types::Offset;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
+pub use self::backup::{BackupProgress, BackupStep, RestoredTopic, TopicBackup, TopicBackupError};
 use self::event_loop::{Event, Waiter};
 pub use self::start::{PEERS_LABEL, StoreConfig};
 #[cfg(feature = "conformance")]

@@ -82,7 +82,7 @@ impl StoreConfig {
     }
 
     /// Allows a listener beyond loopback without TLS. Anybody who reaches it can then read all
-    /// entries, and make the leader commit entries that no follower has.
+    /// entries and states, and make the leader commit entries that no follower has.
     pub fn with_open_access(mut self) -> StoreConfig {
         self.has_open_access = true;
         self
@@ -182,8 +182,16 @@ pub(super) fn start_boxed(
         let mut broker = spec.start().await?;
 
         let (events, inbox) = mpsc::unbounded_channel();
-        let connections =
-            Connections::new(broker.handle(), tls, authorizer, has_states, events.clone());
+        let (memory, request_count) =
+            (Arc::new(Semaphore::new(MAX_REQUEST_MEMORY)), Arc::default());
+        let store = Store {
+            events,
+            memory,
+            request_count,
+            replicas: replicas.clone(),
+            broker: broker.handle(),
+        };
+        let connections = Connections::new(&store, tls, authorizer, has_states);
         broker.attach(StoreThread::start(connections, replicas.clone(), socket, inbox)?);
 
         #[cfg(feature = "http")]
@@ -191,9 +199,7 @@ pub(super) fn start_boxed(
             super::metrics::serve(&server, &broker, replicas.clone());
             broker.attach(server);
         }
-        let memory = Arc::new(Semaphore::new(MAX_REQUEST_MEMORY));
-        let request_count = Arc::default();
-        Ok((Store { events, memory, request_count, replicas, broker: broker.handle() }, broker))
+        Ok((store, broker))
     })
 }
 

@@ -31,6 +31,9 @@ pub enum StateViolation {
     /// Later commands have changed what a checkpoint's job writes, or the reverse.
     #[error("a checkpoint and later commands disturb each other {0}; capture before you return")]
     DisturbedCheckpoint(String),
+    /// The state depends on the partition or the epoch in a command's token.
+    #[error("a state differs in a restored topic {0}; use only the offset of a command's token")]
+    DependsOnToken(String),
 }
 
 /// Tests a [`PartitionState`] with your commands. This type needs
@@ -75,15 +78,18 @@ impl<S: PartitionState, T: PartialEq + Debug> PartitionStateSuite<S, T> {
     }
 
     /// Checks that equal commands give equal replies, that a restored checkpoint behaves like its
-    /// source, and that later commands do not disturb a checkpoint.
+    /// source, that later commands do not disturb a checkpoint, and that only the offset of a token
+    /// matters.
     ///
     /// # Errors
     /// The first duty that the state breaks.
     pub fn run(&self) -> Result<(), StateViolation> {
         let step = self.commands.len().div_ceil(MAX_CHECKPOINTS).max(1);
         let mut points = (0..self.commands.len()).step_by(step).chain([self.commands.len()]);
-        catch_panic(|| points.try_for_each(|point| self.check(point)))
-            .unwrap_or_else(|panic| Err(StateViolation::Failed(format!("the state has {panic}"))))
+        catch_panic(|| {
+            points.try_for_each(|point| self.check(point)).and_then(|()| self.check_tokens())
+        })
+        .unwrap_or_else(|panic| Err(StateViolation::Failed(format!("the state has {panic}"))))
     }
 
     fn check(&self, point: usize) -> Result<(), StateViolation> {
@@ -102,6 +108,21 @@ impl<S: PartitionState, T: PartialEq + Debug> PartitionStateSuite<S, T> {
         let job = source.checkpoint().map_err(failure("a second checkpoint"))?;
         compare(&mut source, StateViolation::DisturbedCheckpoint)?;
         compare(&mut self.restore(job)?, StateViolation::DisturbedCheckpoint)
+    }
+
+    /// The restore of a backup gives the commands another topic and other epochs.
+    fn check_tokens(&self) -> Result<(), StateViolation> {
+        let mut commands = self.commands.clone();
+        for command in &mut commands {
+            command.token.partition = PartitionId::new(TopicId(Uuid::from_bytes([2; 16])), 1);
+            command.token.epoch = LeaderEpoch(1);
+        }
+
+        let mut state = self.begin(0)?;
+        let before = (self.view)(&state.state);
+        let found = (apply(&mut state, &commands)?, [before, (self.view)(&state.state)]);
+        let difference = describe_difference(&self.finish(&mut self.begin(0)?, 0)?, &found, 0);
+        difference.map_or(Ok(()), |text| Err(StateViolation::DependsOnToken(text)))
     }
 
     /// A new state with the commands before `point`.

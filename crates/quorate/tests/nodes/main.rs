@@ -38,3 +38,4 @@ mod stock_logs;
 mod store;
 mod tls;
 mod tls_stream;
+mod topic_backups;

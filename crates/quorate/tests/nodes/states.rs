@@ -32,6 +32,7 @@ const RANDOM: u8 = 1;
 const FORGETFUL: u8 = 2;
 const SHARED: u8 = 3;
 const STRICT: u8 = 4;
+const READS_EPOCH: u8 = 5;
 
 /// Counts its commands, with one mistake. The command `fail N` fails on the node N. Each command is
 /// also the key that it changes.
@@ -64,7 +65,8 @@ impl<const MISTAKE: u8> PartitionState for Counter<MISTAKE> {
         assert!(MISTAKE != STRICT || command.data != "b");
         self.last = command.data.clone();
 
-        let count = self.count.fetch_add(1, Ordering::Relaxed) + 1;
+        let step = if MISTAKE == READS_EPOCH { 1 + command.token.epoch.0 as u64 } else { 1 };
+        let count = self.count.fetch_add(step, Ordering::Relaxed) + step;
         Ok(if MISTAKE == RANDOM { format!("{:?}", self.scratch) } else { count.to_string() }.into())
     }
 
@@ -98,6 +100,7 @@ fn the_suite_names_the_duty_that_a_state_breaks() {
     assert_matches!(run::<FORGETFUL>(), Err(StateViolation::IncompleteCheckpoint(_)));
     assert_matches!(run::<SHARED>(), Err(StateViolation::DisturbedCheckpoint(_)));
     assert_matches!(run::<STRICT>(), Err(StateViolation::Failed(_)));
+    assert_matches!(run::<READS_EPOCH>(), Err(StateViolation::DependsOnToken(_)));
 }
 
 type Node = (States<Counter<CORRECT>>, RunningBroker);

@@ -36,14 +36,15 @@ use crate::common::{StandaloneController, allow_request, eventually};
 use crate::tls::{CA, SERVER};
 
 /// Its names do not include the address at which it listens.
-const ELSEWHERE: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/elsewhere.pem");
+pub const ELSEWHERE: &[u8] =
+    include_bytes!("../../../quorate-runtime/tests/data/tls/elsewhere.pem");
 const ALICE: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/alice.pem");
 const UNTRUSTED: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/stranger.pem");
 
 pub struct Site {
     pub controller: StandaloneController,
-    client: Client,
-    data: TempDir,
+    pub client: Client,
+    pub data: TempDir,
 }
 
 impl Site {
