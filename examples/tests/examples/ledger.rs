@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::process::Command;
+use std::io::{Read, Write};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -112,10 +113,15 @@ impl Site {
         assert!(self.running.remove(&id).unwrap().0.wait().unwrap().success());
     }
 
-    fn admin(&self, arguments: &str) {
+    fn admin_command(&self, arguments: &str) -> Command {
         let mut command = self.command();
         command.args(arguments.split(' ')).args(["--bootstrap-controller", &self.controllers]);
-        let output = command.args(["--command-config", "client.properties"]).output().unwrap();
+        command.args(["--command-config", "client.properties"]);
+        command
+    }
+
+    fn admin(&self, arguments: &str) {
+        let output = self.admin_command(arguments).output().unwrap();
         assert!(output.status.success(), "{arguments}: {output:?}");
     }
 }
@@ -306,4 +312,54 @@ async fn long_a_cluster_that_its_clients_fill_trims_and_returns_by_itself() {
     let client = Client::new(routes, 0).await.unwrap();
     let from_start = client.next(None).await.unwrap_err();
     assert!(matches!(from_start.downcast_ref(), Some(StoreError::Expired { .. })), "{from_start}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, so CI runs it"]
+async fn slow_a_deleted_ledger_returns_from_its_backup_although_nodes_are_killed_halfway() {
+    let (mut site, routes) = Site::start(1 << 30).await;
+    let (load, tasks) = Load::start(&routes, 100_000);
+    load.wait_for_deposits(60).await;
+    let acknowledged = load.balances.lock().clone();
+
+    // The pipe holds the backup up until its leader is dead.
+    let mut backup = ChildGuard(
+        site.admin_command("topics backup ledger -").stdout(Stdio::piped()).spawn().unwrap(),
+    );
+    let (mut file, mut pipe) = (vec![0; 1000], backup.0.stdout.take().unwrap());
+    pipe.read_exact(&mut file).unwrap();
+    let leader = routes.owner("ledger", 0).await.unwrap().node.0;
+    site.running.remove(&leader);
+    pipe.read_to_end(&mut file).unwrap();
+    assert!(backup.0.wait().unwrap().success());
+    site.start_node(leader);
+    load.wait_until_in_sync().await;
+    load.finish(tasks).await;
+
+    fs::write(site.directory.path().join("backup"), &file).unwrap();
+    let verify =
+        site.command().args(["topics", "backup", "--verify", "backup", "--json"]).output().unwrap();
+    let contents: serde_json::Value = serde_json::from_slice(&verify.stdout).unwrap();
+    site.admin("topics delete ledger");
+
+    let mut restore =
+        ChildGuard(site.admin_command("topics restore -").stdin(Stdio::piped()).spawn().unwrap());
+    restore.0.stdin.take().unwrap().write_all(&file[..file.len() - 1]).unwrap();
+    assert!(!restore.0.wait().unwrap().success());
+    site.running.remove(&leader);
+    site.start_node(leader);
+    site.admin("topics restore backup");
+
+    for book in 0..BOOKS {
+        let (client, mut deposits) = (Client::new(routes.clone(), book).await.unwrap(), 0);
+        for account in ACCOUNTS {
+            let balance = client.balance(account).await.unwrap().1;
+            assert!(balance >= acknowledged[&(book, account)]);
+            deposits += balance;
+        }
+
+        // A change of the leader can skip an offset.
+        let end = contents["partitions"][book as usize]["end"].as_u64().unwrap();
+        assert!((deposits..deposits + 5).contains(&end), "{deposits} deposits before offset {end}");
+    }
 }

@@ -18,6 +18,7 @@ pub mod quorum;
 pub mod rebalance;
 pub mod shards;
 pub mod table;
+mod topic_backups;
 mod topic_image;
 pub mod topics;
 mod transfer_leader;

@@ -20,6 +20,7 @@ use quorate::types::{ErrorCode, Uuid};
 use serde::{Serialize, Serializer};
 
 use super::elect::Elect;
+use super::topic_backups::{BackUpTopic, RestoreTopic};
 use super::topic_image::{ShardedTopic, describe_replicas};
 use super::{ClientArgs, error_text, first_retriable_error, format_table, parse_setting};
 use crate::output;
@@ -27,7 +28,7 @@ use crate::output;
 /// A page of DescribeTopicPartitions has at most this many partitions by default.
 const MAX_NAMES_PER_REQUEST: usize = 2_000;
 
-/// List, describe, create and delete topics, and bring offline partitions back.
+/// List, describe, create, delete, back up and restore topics, and bring offline partitions back.
 ///
 /// With --bootstrap-controller, `list`, `describe` and `delete` read the metadata log. With ACLs,
 /// the principal then needs Read on the topic quorate:observer. To show or change the settings of a
@@ -50,6 +51,8 @@ enum Command {
     /// Delete topics and their data.
     Delete(DeleteTopics),
     Elect(Elect),
+    Backup(BackUpTopic),
+    Restore(RestoreTopic),
 }
 
 #[derive(Debug, Args)]
@@ -131,6 +134,8 @@ impl Topics {
             Command::Create(create) => create.run(),
             Command::Delete(delete) => delete.run(),
             Command::Elect(elect) => elect.run(),
+            Command::Backup(backup) => backup.run(),
+            Command::Restore(restore) => restore.run(),
         }
     }
 }
