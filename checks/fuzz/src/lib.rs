@@ -11,3 +11,4 @@ pub mod log;
 pub mod rpc;
 pub mod sasl;
 pub mod settings;
+pub mod topic_backup;

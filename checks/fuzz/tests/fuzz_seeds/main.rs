@@ -101,3 +101,12 @@ fn the_checksum_of_a_jks_file_is_that_of_keytool() {
         assert_eq!(key_stores::with_jks_checksum(&data), data);
     }
 }
+
+#[test]
+fn only_the_whole_seed_of_a_backup_is_a_complete_partition() {
+    for (_, data) in seeds("topic_backup") {
+        for length in 0..=data.len() {
+            assert_eq!(quorate_fuzz::topic_backup::check(&data[..length]), length == data.len());
+        }
+    }
+}
