@@ -632,7 +632,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     pub(super) fn append_restored(&mut self, entries: &[LogEntry]) -> Result<(), ErrorCode> {
         let isr = self.leader_isr(None)?;
         isr.on_append(self.log.end());
-        if entries.is_empty() { Ok(()) } else { self.append_as_leader(&isr, entries) }
+        if entries.is_empty() { Ok(()) } else { self.append_admitted(&isr, entries) }
     }
 
     fn append_as_leader(&mut self, isr: &SharedIsr, entries: &[LogEntry]) -> Result<(), ErrorCode> {

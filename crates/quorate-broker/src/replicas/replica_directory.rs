@@ -131,9 +131,12 @@ impl ReplicaDirectory {
     pub(super) fn admit(&self, append: Append, entries: &[LogEntry]) -> bool {
         // The size of the struct stands for the header that a log adds.
         let bytes = entries.iter().map(|entry| (size_of::<LogEntry>() + entry.data.len()) as u64);
+        self.admit_bytes(append, bytes.sum())
+    }
 
+    pub(super) fn admit_bytes(&self, append: Append, bytes: u64) -> bool {
         let mut budget = self.budget();
-        let is_admitted = entries.is_empty() || budget.admit(append, bytes.sum());
+        let is_admitted = bytes == 0 || budget.admit(append, bytes);
         let needs_measurement = budget.take_measurement_request();
         drop(budget);
 

@@ -17,6 +17,7 @@ use quorate_types::{DirectoryId, LeaderEpoch, MonoTime, NodeId, Offset};
 use super::agreed_clock::AgreedClock;
 use super::hang_detector::StoreWork;
 use super::notifications::Notification;
+use super::write_budget::Append;
 use super::{ReplicaDirectory, ReplicaStorageConfig};
 use crate::clean_shutdown::ClosedReplicas;
 
@@ -162,6 +163,13 @@ impl StoreLink<'_> {
     /// The bytes that the directory could take at its last measurement.
     pub fn room(self) -> u64 {
         self.0.budget().room()
+    }
+
+    /// Returns whether a restore may store so many bytes, and then counts them.
+    pub fn admit_import(self, bytes: usize) -> bool {
+        let reserve_percent =
+            self.0.shared_with_store().image.balancer_settings().disk_reserve_percent.into();
+        self.0.admit_bytes(Append::Import { reserve_percent }, bytes as u64)
     }
 
     /// The running nodes with which this one shares a partition.

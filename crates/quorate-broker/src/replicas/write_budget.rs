@@ -14,6 +14,7 @@
 //! 5. **All directories together may take only what rule 3 allows one.** They may lie on one disk,
 //!    and then measure the same free space. A limit as low as that of rule 1 would let a busy
 //!    directory starve a nearly full one on another disk.
+//! 6. **The import of a backup leaves the reserve,** as a copy does. So it stops no other topic.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,6 +27,10 @@ pub(super) enum Append {
     Entries,
     /// Rule 3.
     Tail,
+    /// Rule 6.
+    Import {
+        reserve_percent: u64,
+    },
 }
 
 /// The budget of one directory. The default has no limit.
@@ -57,6 +62,9 @@ impl Grant {
         let kept = match append {
             Append::Entries => min_bytes,
             Append::Tail => min_bytes / 4,
+            Append::Import { reserve_percent } => {
+                min_bytes.max(self.space.total_bytes / 100 * reserve_percent)
+            }
         };
         self.space.available_bytes.saturating_add(1).saturating_sub(kept)
     }
@@ -145,6 +153,13 @@ mod tests {
             let counts = [Append::Entries, Append::Tail].map(|kind| admitted(&mut budget, kind));
             assert_eq!(counts, expected, "{available}");
         }
+    }
+
+    #[test]
+    fn an_import_leaves_the_reserve_to_other_entries() {
+        let mut budget = with_available(11_000);
+        let kinds = [Append::Import { reserve_percent: 10 }, Append::Entries];
+        assert_eq!(kinds.map(|kind| admitted(&mut budget, kind)), [11, 80]);
     }
 
     #[test]

@@ -69,7 +69,9 @@ impl Imports {
                 }
                 () if has_others => Err(NextStep::Retry.because("it still has other replicas")),
                 () if replica.leader_isr(None).is_err() => Err(StoreError::NotLeader.into()),
-                () if replica.directory().is_out_of_space() => Err(StoreError::OutOfSpace.into()),
+                () if !StoreLink(replica.directory()).admit_import(part.records.len()) => Err(NextStep::Retry.because(
+                    "its node has only its reserve of space left; make room, or delete the topic",
+                )),
                 () => self.import(replica, part, has_state),
             };
             let response =
