@@ -79,9 +79,20 @@ impl PeerStream {
     /// If the node cannot be reached, or the handshake fails.
     pub async fn connect(address: &Address, tls: Option<&ClientTls>) -> io::Result<PeerStream> {
         let tls = tls.map(ClientTls::without_host_name_check).transpose()?;
+        PeerStream::connect_to_host(address, tls.as_ref()).await
+    }
+
+    /// Like [`connect`](Self::connect), but checks the host name unless `tls` says otherwise.
+    ///
+    /// # Errors
+    /// As that function.
+    pub async fn connect_to_host(
+        address: &Address,
+        tls: Option<&ClientTls>,
+    ) -> io::Result<PeerStream> {
         let socket = connect_tcp(address).await?;
         let ip = socket.peer_addr()?.ip();
-        Ok(PeerStream::new(PeerSocket::connect(socket, &address.host, tls.as_ref()).await?, ip))
+        Ok(PeerStream::new(PeerSocket::connect(socket, &address.host, tls).await?, ip))
     }
 
     /// The other side of [`connect`](Self::connect); see [`PeerSocket::accept`].

@@ -210,7 +210,7 @@ impl Connections {
         let hello =
             Hello { follower: self.broker.id(), leader, cluster_id, has_states: self.has_states };
         let (image, tls) = (self.broker.metadata().image, self.tls.as_ref());
-        greet_node(&image, leader, tls.map(|tls| (tls, &self.authorizer)), &hello.encode()).await
+        greet_node(&image, leader, tls, tls.map(|_| &self.authorizer), &hello.encode()).await
     }
 
     fn authorize(&self, node: NodeId, subject: Option<&str>, ip: IpAddr) -> io::Result<()> {
@@ -267,12 +267,14 @@ impl Connections {
     }
 }
 
-/// Connects to the port for peers of a node, and sends the first frame. The node's own refusal has
-/// the kind `PermissionDenied`.
+/// Connects to the port for peers of a node, and sends the first frame. The node proves itself by
+/// its ACL if there is an authorizer, and else by its host name. The node's own refusal has the
+/// kind `PermissionDenied`.
 pub(super) async fn greet_node(
     image: &MetadataImage,
     node: NodeId,
-    security: Option<(&ClientTls, &AuthorizerConfig)>,
+    tls: Option<&ClientTls>,
+    authorizer: Option<&AuthorizerConfig>,
     hello: &[u8],
 ) -> io::Result<PeerStream> {
     let labels = image.broker_settings(node).labels;
@@ -285,8 +287,11 @@ pub(super) async fn greet_node(
     let address: Address = address.parse().map_err(io::Error::other)?;
     let at_address = |error: io::Error| io::Error::other(format!("{address}: {error}"));
 
-    let (tls, authorizer) = security.unzip();
-    let mut stream = PeerStream::connect(&address, tls).await.map_err(at_address)?;
+    let stream = match authorizer {
+        Some(_) => PeerStream::connect(&address, tls).await,
+        None => PeerStream::connect_to_host(&address, tls).await,
+    };
+    let mut stream = stream.map_err(at_address)?;
     authorize(image, authorizer, node, stream.subject.as_deref(), stream.ip)?;
     stream.writer.write(hello).await?;
     stream.writer.flush().await.map_err(at_address)?;
@@ -299,7 +304,7 @@ pub(super) async fn greet_node(
     Ok(stream)
 }
 
-/// Checks that the other side may speak for `node`. A connection without TLS has no authorizer.
+/// Checks that the other side may speak for `node`. Only an authorizer checks its subject.
 fn authorize(
     image: &MetadataImage,
     authorizer: Option<&AuthorizerConfig>,

@@ -86,9 +86,18 @@ impl Nodes {
     pub(super) async fn connect(&self, node: NodeId) -> io::Result<PeerStream> {
         let (image, authorizer) = (self.image(), AuthorizerConfig::default());
         let hello = BackupHello { node, ..self.hello.clone() }.encode();
-        let greeting =
-            greet_node(&image, node, self.tls.as_ref().map(|tls| (tls, &authorizer)), &hello);
-        timeout(2 * MAX_SILENCE, greeting).await?
+        let tls = self.tls.as_ref();
+        let greet = async |authorizer| {
+            timeout(2 * MAX_SILENCE, greet_node(&image, node, tls, authorizer, &hello)).await?
+        };
+
+        // Only the nodes know their super users, which need no ACL.
+        match greet(None).await {
+            Err(error) if tls.is_some() && error.kind() != io::ErrorKind::PermissionDenied => {
+                greet(Some(&authorizer)).await
+            }
+            result => result,
+        }
     }
 
     pub(super) async fn describe(
