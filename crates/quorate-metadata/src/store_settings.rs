@@ -43,7 +43,8 @@ pub const ACCEPTED_DIFFERENCES_CONFIG: &str = "quorate.store.accepted.difference
 /// The [`RestoreMark`] of a topic, as `loading:BACKUP` or `copying:BACKUP`.
 pub const RESTORE_CONFIG: &str = "quorate.store.restore";
 
-/// The replicas that the partitions of a marked topic get back, such as `11,12,13/12,13,11`.
+/// The replicas that the partitions of a marked topic get back, and its old retention, such as
+/// `11,12,13/12,13,11;retention.ms=60000`.
 pub const RESTORED_REPLICAS_CONFIG: &str = "quorate.store.restore.replicas";
 
 /// The limit of [`RESTORED_REPLICAS_CONFIG`].

@@ -1,6 +1,6 @@
 //! `quorate topics backup` and `quorate topics restore`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::{ClientArgs, block_on};
 use crate::output;
 use crate::shell::shell_quote;
+use crate::start::signals::StopSignals;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -67,10 +68,7 @@ pub struct RestoreTopic {
 impl BackUpTopic {
     pub fn run(&self) -> anyhow::Result<bool> {
         let (verb, backup) = match (&self.topic, &self.file, &self.verify) {
-            (Some(topic), Some(file), _) => (
-                "Backed up",
-                block_on(admin_client(&self.client)?.backup_topic(topic, file, print_progress()))??,
-            ),
+            (Some(topic), Some(file), _) => ("Backed up", self.back_up(topic, file)?),
             (.., Some(file)) => {
                 ("Verified", block_on(TopicBackup::verify(file, print_progress()))??)
             }
@@ -88,6 +86,23 @@ impl BackUpTopic {
             () => output::print_line(text),
         }
         Ok(true)
+    }
+
+    /// A signal cancels the backup, which deletes its unfinished file.
+    fn back_up(&self, topic: &str, file: &Path) -> anyhow::Result<TopicBackup> {
+        let admin = admin_client(&self.client)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let mut signals = StopSignals::new(&runtime)?;
+        let result = runtime.block_on(async {
+            tokio::select! {
+                backup = admin.backup_topic(topic, file, print_progress()) => Ok(backup?),
+                signal = signals.receive() => bail!("{signal} has cancelled the backup"),
+            }
+        });
+
+        // A write that is under way owns the file, and may hang on a pipe.
+        runtime.shutdown_timeout(Duration::from_secs(2));
+        result
     }
 }
 
@@ -138,7 +153,10 @@ fn print_progress() -> impl FnMut(BackupProgress) {
         let (verb, bytes) = match step {
             BackupStep::Verifying => ("Verifying", format!("{}, ", ByteSize(bytes))),
             BackupStep::Transferring => ("Copying", format!("{}, ", ByteSize(bytes))),
-            _ => ("Waiting for replicas and states", String::new()),
+            _ => (
+                "Waiting for replicas and states, whose obstacles `quorate health` names",
+                String::new(),
+            ),
         };
         output::print_status(format_args!(
             "{verb}: {bytes}{finished_partitions} of {partition_count} partitions done"

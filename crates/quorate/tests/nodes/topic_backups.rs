@@ -173,6 +173,11 @@ async fn a_restore_fills_an_empty_topic_on_its_own_nodes_and_changes_no_other_to
 async fn an_interrupted_restore_serves_nobody_and_continues() {
     let cluster = Cluster::with_backup().await;
     for (name, step) in [("early", BackupStep::Transferring), ("late", BackupStep::Replicating)] {
+        cluster
+            .admin
+            .create_topic(TopicSpec::new(name, 2, 3).with_config("retention.bytes", "777"))
+            .await
+            .unwrap();
         let reached = Notify::new();
         let restore = cluster.admin.restore_topic(&cluster.file, Some(name), |progress| {
             if progress.step == step {
@@ -193,8 +198,28 @@ async fn an_interrupted_restore_serves_nobody_and_continues() {
         let problems = HealthCheck::new(&cluster.site.controller.address).cluster().await.problems;
         assert!(problems.iter().any(|problem| problem.summary.contains("restore")), "{problems:?}");
 
-        cluster.restore(&cluster.file, name).await.unwrap();
+        let retention = cluster.restore(&cluster.file, name).await.unwrap().retention;
+        assert_eq!(retention, [("retention.bytes".into(), "777".into())].into());
         cluster.assert_equals_source(name).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_mark_on_a_topic_with_writes_costs_no_replica() {
+    let cluster = Cluster::with_backup().await;
+    let id = quorate_store::BackupReader::new(std::fs::File::open(&cluster.file).unwrap())
+        .unwrap()
+        .contents
+        .header
+        .id;
+    for (key, value) in [
+        ("quorate.store.restore", &*format!("loading:{id}")),
+        ("quorate.store.restore.replicas", "11,12,13"),
+    ] {
+        cluster.site.set_topic_config(key, value).await;
+        let error = cluster.restore(&cluster.file, "t").await.unwrap_err().to_string();
+        assert!(error.contains("delete the topic's setting quorate.store.restore"), "{error}");
+        assert!(cluster.replicas("t").await.iter().all(|replicas| replicas.len() == 3));
     }
 }
 

@@ -143,11 +143,14 @@ pub enum TopicBackupError {
     /// The topic is whole, but the program has not restored a state, or gives other replies.
     #[error(
         "the topic is whole, but the state of partition {index} has failed, or gives other replies than the \
-         backup has; `quorate health` says how to go on"
+         backup has; `quorate health` says how to go on{}",
+        String::from_iter(retention.iter().map(|(name, value)| format!("; the topic lacks its old {name}={value}")))
     )]
     StateFailed {
         /// The index of the first such partition.
         index: i32,
+        /// As in [`RestoredTopic::retention`].
+        retention: BTreeMap<String, String>,
     },
     /// The controllers have refused a request, or have not responded.
     #[error(transparent)]

@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
 use quorate_metadata::__private::store_settings::RestoreMark;
 use quorate_metadata::PartitionId;
@@ -30,6 +31,9 @@ use crate::admin::AdminClient;
 
 /// How often a file is sent, if nodes restart meanwhile.
 const MAX_ATTEMPTS: usize = 5;
+
+/// A leader whose state has failed gives its partition to a state that runs within this time.
+const HANDOVER_TIME: Duration = Duration::from_secs(5);
 
 impl AdminClient {
     /// Creates a topic from a [backup](Self::backup_topic), under its old name unless you give
@@ -71,16 +75,20 @@ impl AdminClient {
         let (mut progress, mut failed_state) = (source.progress(BackupStep::Replicating), None);
         for (index, partition) in (0..).zip(&backup.partitions) {
             progress.finished_partitions = index;
-            let state =
-                wait_for_replicas(&mut target, index, partition.end, || on_progress(progress))
-                    .await?;
+            let grace = if failed_state.is_none() { HANDOVER_TIME } else { Duration::ZERO };
+            let state = wait_for_replicas(&mut target, index, partition.end, grace, || {
+                on_progress(progress)
+            })
+            .await?;
             failed_state = failed_state.or((state == StateOutcome::Failed).then_some(index));
         }
 
         // A state that has failed keeps its clients out by itself.
         target.set_mark(None).await?;
         match failed_state {
-            Some(index) => Err(TopicBackupError::StateFailed { index }),
+            Some(index) => {
+                Err(TopicBackupError::StateFailed { index, retention: target.retention })
+            }
             None => Ok(RestoredTopic { name, backup, retention: target.retention }),
         }
     }
@@ -148,11 +156,13 @@ async fn send_parts(
     Ok(tasks.join_all().await.into_iter().flatten().next())
 }
 
-/// Step 5, for one partition. A copy may take any time, so only an obstacle ends the wait.
+/// Step 5, for one partition. A copy may take any time, so only an obstacle ends the wait. A state
+/// counts as failed after `grace`.
 async fn wait_for_replicas(
     target: &mut Target<'_>,
     index: i32,
     end: Offset,
+    grace: Duration,
     mut on_progress: impl FnMut(),
 ) -> Result<StateOutcome, TopicBackupError> {
     let (replicas, mut last_unhindered) = (target.replicas_of(index).to_vec(), Instant::now());
@@ -166,6 +176,7 @@ async fn wait_for_replicas(
         if leader.committed >= end
             && leader.replica_count as usize >= replicas.len()
             && leader.state != StateOutcome::Pending
+            && (leader.state != StateOutcome::Failed || last_unhindered.elapsed() >= grace)
         {
             return Ok(leader.state);
         }

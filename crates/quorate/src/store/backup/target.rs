@@ -9,12 +9,15 @@ use quorate_metadata::__private::store_settings::{
 };
 use quorate_metadata::{ConfigResource, MetadataImage, Partition, PartitionId, Topic};
 use quorate_store::BackupHeader;
-use quorate_types::{NodeId, Offset, TopicId};
+use quorate_types::{ErrorCode, NodeId, Offset, TopicId};
 use tokio::time::{Instant, sleep};
 
 use super::nodes::{Nodes, RETRY_DELAY};
 use super::{TopicBackupError, refused};
 use crate::admin::{AdminClient, AdminError, TopicSpec};
+
+/// The room for the retention behind the saved replicas.
+const MAX_RETENTION_BYTES: usize = 200;
 
 /// A topic that is marked for a backup.
 pub(super) struct Target<'a> {
@@ -66,35 +69,43 @@ impl Target<'_> {
             }
         }
 
-        let (id, retention) = (
-            TopicId::default(),
-            retention_of(header.settings.iter().map(|(name, value)| (&**name, &**value))),
-        );
-        let mut target = Target { admin, nodes, id, mark, replicas: Vec::new(), retention };
+        let mut target = Target {
+            admin,
+            nodes,
+            id: TopicId::default(),
+            mark,
+            replicas: Vec::new(),
+            retention: BTreeMap::new(),
+        };
         let image = target.nodes.committed_image().await?;
         let topic =
             image.topics().by_name(&name).ok_or_else(|| refused("the topic has been deleted"))?;
         target.id = topic.id();
-        let replicas = match image.configs().topic_config(&name, RESTORED_REPLICAS_CONFIG) {
-            Some(replicas) => replicas.to_owned(),
+        let saved = match image.configs().topic_config(&name, RESTORED_REPLICAS_CONFIG) {
+            Some(saved) => saved.to_owned(),
             None => {
                 // A client can write until each leader knows the mark.
                 if !is_empty(&mut target.nodes, topic.id(), header, true).await? {
-                    if earlier.is_none() {
-                        target.set_mark(None).await?;
+                    if earlier.is_some() {
+                        return Err(has_entries(&name));
                     }
+                    target.set_mark(None).await?;
                     return Err(not_empty(&name, header));
                 }
                 target.save_replicas(&image, topic, header).await?
             }
         };
+        let mut fields = saved.split(';');
+        let replicas = fields.next().unwrap_or_default();
+        let settings = fields.filter_map(|setting| setting.split_once('='));
+        target.retention = retention_of(settings);
         let parse =
             |list: &str| list.split(',').filter_map(|id| id.parse().ok().map(NodeId)).collect();
         target.replicas = replicas.split('/').map(parse).collect();
         Ok(target)
     }
 
-    /// Stores the replicas that the placer has chosen, and ends any retention.
+    /// Stores the replicas that the placer has chosen and the retention, and ends that retention.
     async fn save_replicas(
         &mut self,
         image: &MetadataImage,
@@ -108,22 +119,24 @@ impl Target<'_> {
         });
         let lists = lists.take_while(|list| {
             bytes += list.len() + 1;
-            bytes <= MAX_RESTORED_REPLICAS_BYTES
+            bytes + MAX_RETENTION_BYTES <= MAX_RESTORED_REPLICAS_BYTES
         });
-        let replicas = Vec::from_iter(lists).join("/");
+        let mut saved = Vec::from_iter(lists).join("/");
 
         let resource = ConfigResource::topic(topic.name().clone());
-        let own = retention_of(portable_settings(&image.configs().values(&resource)));
-        if !own.is_empty() {
-            self.retention = own;
+        let mut retention = retention_of(portable_settings(&image.configs().values(&resource)));
+        if retention.is_empty() {
+            retention =
+                retention_of(header.settings.iter().map(|(name, value)| (&**name, &**value)));
         }
+        saved.extend(retention.iter().map(|(name, value)| format!(";{name}={value}")));
 
         // A state without any retention would trim the entries that the old topic has kept.
-        let mut changes = vec![(RESTORED_REPLICAS_CONFIG, Some(replicas.clone()))];
-        if !self.retention.is_empty() || header.settings.contains_key(RETENTION_MS) {
+        let mut changes = vec![(RESTORED_REPLICAS_CONFIG, Some(saved.clone()))];
+        if !retention.is_empty() || header.settings.contains_key(RETENTION_MS) {
             changes.extend([(RETENTION_MS, Some("-1".to_owned())), (RETENTION_BYTES, None)]);
         }
-        self.admin.set_configs(resource, changes).await.map(|()| replicas)
+        self.admin.set_configs(resource, changes).await.map(|()| saved)
     }
 
     /// The latest metadata, unless another command has ended the restore or deleted the topic.
@@ -176,7 +189,24 @@ impl Target<'_> {
                 wanted(index, &partition).filter(|nodes| partition.replicas[..] != nodes[..])?,
             ))
         }));
-        Ok(self.admin.reassign(self.nodes.topic(), &moves).await?)
+
+        // A recovery of the controllers can bring the mark back, and the move would delete copies.
+        for (index, _) in moves.iter().filter(|_| self.mark.is_loading) {
+            if self.nodes.describe(PartitionId::new(self.id, *index)).await?.end > Offset::ZERO {
+                return Err(has_entries(self.nodes.topic()));
+            }
+        }
+        match self.admin.reassign(self.nodes.topic(), &moves).await {
+            Err(AdminError::Refused(error))
+                if error.code == ErrorCode::InvalidReplicaAssignment =>
+            {
+                Err(refused(format!(
+                    "{} If that node does not return, delete the topic, and restore it again.",
+                    AdminError::Refused(error)
+                )))
+            }
+            result => Ok(result?),
+        }
     }
 }
 
@@ -251,6 +281,13 @@ fn not_empty(name: &str, header: &BackupHeader) -> TopicBackupError {
         "{name:?} exists, and is not a new and empty topic of a store with {} partitions; restore the backup under \
          another name, or delete that topic first",
         header.partition_count
+    ))
+}
+
+fn has_entries(name: &str) -> TopicBackupError {
+    refused(format!(
+        "{name:?} has the mark of this restore, but also entries that may come from clients; if you need them, \
+         delete the topic's setting {RESTORE_CONFIG}, and otherwise delete the topic and restore it again"
     ))
 }
 
