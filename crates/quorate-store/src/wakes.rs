@@ -22,7 +22,7 @@ const MIN_INTERVAL: Duration = Duration::from_millis(10);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The wall clock can be corrected during a sleep.
-const MAX_SLEEP: Duration = Duration::from_secs(10);
+const MAX_SLEEP: Duration = Duration::from_mins(1);
 
 /// The wakes of one leader epoch.
 #[derive(Debug)]
