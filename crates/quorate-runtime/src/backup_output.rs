@@ -26,6 +26,9 @@ const BUFFER_PATH: &str = "/stream/backup";
 
 const CHUNK_BYTES: usize = 1024 * 1024;
 
+/// One sync of a whole large file would hold up the syncs of a node on the same disk.
+const MAX_UNSYNCED_BYTES: usize = 16 << 20;
+
 /// Linux's limit for a chain of symbolic links.
 const MAX_LINKS: usize = 40;
 
@@ -161,6 +164,7 @@ pub struct BackupFile {
     /// The name of the file until it is complete; `None` for a stream.
     draft: Option<PathBuf>,
     started_at: WallTime,
+    unsynced_bytes: usize,
 }
 
 impl BackupOutput {
@@ -181,7 +185,7 @@ impl BackupOutput {
     pub fn into_file(self, started_at: WallTime) -> io::Result<BackupFile> {
         let BackupOutput { path, stream } = self;
         if let Some(Stream { file, .. }) = stream {
-            return Ok(BackupFile { file, path, draft: None, started_at });
+            return Ok(BackupFile { file, path, draft: None, started_at, unsynced_bytes: 0 });
         }
 
         let draft = path.with_added_extension(format!("{:016x}.tmp", os_seeded_rng().next_u64()));
@@ -191,6 +195,7 @@ impl BackupOutput {
             path,
             draft: Some(draft),
             started_at,
+            unsynced_bytes: 0,
         })
     }
 }
@@ -215,7 +220,11 @@ impl BackupFile {
 
 impl Write for BackupFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write(bytes)
+        if self.draft.is_some() && self.unsynced_bytes > MAX_UNSYNCED_BYTES {
+            self.file.sync_data()?;
+            self.unsynced_bytes = 0;
+        }
+        self.file.write(bytes).inspect(|length| self.unsynced_bytes += length)
     }
 
     fn flush(&mut self) -> io::Result<()> {

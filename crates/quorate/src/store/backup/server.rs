@@ -3,10 +3,14 @@
 //! Ordinary clients have Read and Write on a topic, and must not download or replace a whole state.
 //! So with TLS, a command needs its operation both on the topic and on [`BACKUP_RESOURCE`]. The
 //! check is repeated for each request.
+//!
+//! While the node has clients, each step is followed by a pause, so that they keep most of the
+//! disk and the processors.
 
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_metadata::authorizer::{AuthorizerConfig, ClientAuthorizer, Principal};
@@ -16,8 +20,8 @@ use quorate_store::{
     BackupHello, BackupRefusal, BackupRequest, BackupResponse, MAX_MESSAGE_BYTES, NextStep,
     StoreError, StoreRequest, StoreResponse,
 };
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::store::Store;
 
@@ -27,7 +31,11 @@ const BACKUP_RESOURCE: &str = "quorate:backup";
 const MAX_CONNECTIONS: usize = 64;
 
 /// A command whose pipe has stalled for so long connects again.
-const MAX_PAUSE: Duration = Duration::from_mins(1);
+const MAX_IDLE_TIME: Duration = Duration::from_mins(1);
+
+/// The pause is so many times the step. Its limit lets a backup outrun the writers.
+const PAUSE_FACTOR: u32 = 3;
+const MAX_PAUSE: Duration = Duration::from_millis(30);
 
 pub(in crate::store) struct BackupServer {
     store: Store,
@@ -35,6 +43,9 @@ pub(in crate::store) struct BackupServer {
     authorizer: Option<AuthorizerConfig>,
     has_states: bool,
     connections: Arc<Semaphore>,
+    request_count: AtomicU64,
+    /// The pauses of all connections add up.
+    pause: Mutex<()>,
 }
 
 impl BackupServer {
@@ -48,6 +59,8 @@ impl BackupServer {
             authorizer,
             has_states,
             connections: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
+            request_count: AtomicU64::new(0),
+            pause: Mutex::new(()),
         }
     }
 
@@ -99,25 +112,48 @@ impl BackupServer {
         hello: &BackupHello,
     ) -> io::Result<Infallible> {
         loop {
-            let frame = stream.reader.read(MAX_MESSAGE_BYTES, MAX_PAUSE).await?;
+            let frame = stream.reader.read(MAX_MESSAGE_BYTES, MAX_IDLE_TIME).await?;
             let bytes = frame.len();
             let (partition, request) =
                 BackupRequest::decode(frame).ok_or(io::ErrorKind::InvalidData)?;
 
             let response = match self.check(&stream, hello, partition, &request) {
-                Ok(()) => {
-                    match self.store.call(partition, bytes, StoreRequest::Backup(request)).await {
-                        Ok(StoreResponse::Backup(response)) => response,
-                        Ok(other) => unreachable!("a step of a backup has ended with {other:?}"),
-                        Err(error) => BackupResponse::Refused(error.into()),
-                    }
-                }
+                Ok(()) => self.call(partition, bytes, request).await,
                 Err(refusal) => BackupResponse::Refused(refusal),
             };
             let send = async {
                 stream.writer.write(&response.encode()).await.and(stream.writer.flush().await)
             };
-            timeout(MAX_PAUSE, send).await??;
+            timeout(MAX_IDLE_TIME, send).await??;
+        }
+    }
+
+    async fn call(
+        &self,
+        partition: PartitionId,
+        bytes: usize,
+        request: BackupRequest,
+    ) -> BackupResponse {
+        let of_clients = || {
+            self.store
+                .request_count
+                .load(Ordering::Relaxed)
+                .wrapping_sub(self.request_count.load(Ordering::Relaxed))
+        };
+        let (before, began, is_step) =
+            (of_clients(), Instant::now(), request != BackupRequest::Describe);
+        self.request_count.fetch_add(1, Ordering::Relaxed);
+        let result = self.store.call(partition, bytes, StoreRequest::Backup(request)).await;
+
+        if is_step && of_clients() != before {
+            let pause = (PAUSE_FACTOR * began.elapsed()).min(MAX_PAUSE);
+            let _turn = self.pause.lock().await;
+            sleep(pause).await;
+        }
+        match result {
+            Ok(StoreResponse::Backup(response)) => response,
+            Ok(other) => unreachable!("a step of a backup has ended with {other:?}"),
+            Err(error) => BackupResponse::Refused(error.into()),
         }
     }
 
