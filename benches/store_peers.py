@@ -17,6 +17,8 @@ class Peer:
     """A running cluster of three nodes, and the process that generates its load."""
 
     control: str
+    # Where a client of the peer's own protocol connects.
+    address: str = ""
 
     def load(self, writers: int, partitions: int, seconds: float) -> float:
         """Returns the writes a second."""
@@ -30,6 +32,12 @@ def build(package: str, name: str) -> pathlib.Path:
     program = BENCHES.parent / "target" / "log_peers" / name
     run("go", "build", "-C", BENCHES / "log_peers", "-buildvcs=false", "-o", program, package)
     return program
+
+
+def install_nats_command() -> pathlib.Path:
+    directory = BENCHES.parent / "target" / "log_peers"
+    run("env", f"GOBIN={directory}", "go", "install", "github.com/nats-io/natscli/nats@v0.5.1")
+    return directory / "nats"
 
 
 @contextmanager
@@ -73,4 +81,4 @@ def jetstream(parent: pathlib.Path) -> Iterator[Peer]:
         )
         commands.append([server, "--config", settings])
     with processes(home, commands):
-        yield Peer(control)
+        yield Peer(control, addresses[0])

@@ -14,6 +14,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 use quorate::ControllerSpec;
+use quorate::admin::AdminClient;
 use tokio::signal::unix::{SignalKind, signal};
 
 #[derive(Parser)]
@@ -52,6 +53,10 @@ enum Command {
     },
     /// Waits until every partition has a leader and an ISR of this size
     WaitForIsr { size: usize },
+    /// Backs a topic up
+    Backup { topic: String, file: PathBuf },
+    /// Restores a backup into a new topic
+    Restore { topic: String, file: PathBuf },
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -74,6 +79,14 @@ async fn main() -> anyhow::Result<()> {
             admin::reassign(&controller, &topic, &replicas).await
         }
         Command::WaitForIsr { size } => admin::wait_for_isr(&controller, size).await,
+        Command::Backup { topic, file } => {
+            AdminClient::new(&controller)?.backup_topic(&topic, file, drop).await?;
+            Ok(())
+        }
+        Command::Restore { topic, file } => {
+            AdminClient::new(&controller)?.restore_topic(file, Some(&topic), drop).await?;
+            Ok(())
+        }
     }
 }
 

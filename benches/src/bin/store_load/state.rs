@@ -6,7 +6,8 @@ use std::path::Path;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use quorate::store::{CheckpointJob, Entry, PartitionState};
+use quorate::store::{CheckpointJob, Entry, PartitionState, Wake};
+use quorate::types::WallTime;
 
 pub static MAX_BYTES: OnceLock<usize> = OnceLock::new();
 
@@ -51,6 +52,11 @@ impl PartitionState for LastCommands {
     fn apply(&mut self, command: &Entry) -> io::Result<Bytes> {
         self.push(&command.data);
         Ok(Bytes::copy_from_slice(&self.bytes.to_be_bytes()))
+    }
+
+    /// An idle state sleeps, as one with timers does.
+    fn next_wake(&self) -> Option<Wake> {
+        Some(Wake::new(WallTime(i64::MAX), Bytes::new()))
     }
 
     fn checkpoint(&mut self) -> io::Result<impl CheckpointJob + use<>> {
