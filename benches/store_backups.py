@@ -58,7 +58,9 @@ def time_nats_backups(parent: pathlib.Path, megabytes: int, rounds: int) -> list
         payload = parent / "payload"
         payload.write_bytes(os.urandom(10_000))
         stream = ["--create", "--stream=backup", "--storage=file", "--replicas=3", "--maxbytes=4GB", "--no-progress"]
-        run(*nats, "bench", "js", "pub", "async", "backup", *stream, f"--payload={payload}", f"--msgs={megabytes * 100}")
+        run(
+            *nats, "bench", "js", "pub", "async", "backup", *stream, f"--payload={payload}", f"--msgs={megabytes * 100}"
+        )
 
         seconds = []
         for _ in range(rounds):
