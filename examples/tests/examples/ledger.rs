@@ -319,7 +319,9 @@ async fn long_a_cluster_that_its_clients_fill_trims_and_returns_by_itself() {
 async fn slow_a_deleted_ledger_returns_from_its_backup_although_nodes_are_killed_halfway() {
     let (mut site, routes) = Site::start(1 << 30).await;
     let (load, tasks) = Load::start(&routes, 100_000);
-    load.wait_for_deposits(60).await;
+    for _ in 0..6 {
+        load.wait_for_deposits(5).await;
+    }
     let acknowledged = load.balances.lock().clone();
 
     // The pipe holds the backup up until its leader is dead.
