@@ -69,6 +69,7 @@ pub(super) fn state_problem(
         ),
         _ => (SlowState, "is more than five seconds behind the commits".to_owned()),
     };
+
     let summary = format!("The state of the partition {id} on broker {node} {finding}");
     Problem::new(kind, Some(node), summary)
 }

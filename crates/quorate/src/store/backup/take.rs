@@ -90,9 +90,7 @@ async fn describe_topic(nodes: &mut Nodes) -> Result<BackupHeader, TopicBackupEr
     }
 
     // A move has more replicas for a while.
-    let counts = topic
-        .partitions()
-        .map(|(_, partition)| partition.replicas.len() - partition.removing.len());
+    let counts = topic.partitions().map(|(_, partition)| partition.target_replicas().len());
     let (replication_factor, topic_id) = (counts.max().unwrap_or(1) as i16, topic.id());
     let configs = image.configs().values(&resource);
     Ok(BackupHeader {

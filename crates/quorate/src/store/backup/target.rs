@@ -114,8 +114,7 @@ impl Target<'_> {
     ) -> Result<String, AdminError> {
         let mut bytes = 0;
         let lists = topic.partitions().map(|(_, partition)| {
-            let staying = partition.replicas.iter().filter(|id| !partition.removing.contains(id));
-            Vec::from_iter(staying.map(NodeId::to_string)).join(",")
+            Vec::from_iter(partition.target_replicas().iter().map(NodeId::to_string)).join(",")
         });
         let lists = lists.take_while(|list| {
             bytes += list.len() + 1;
