@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_store::{
-    BackupHeader, BackupHello, BackupPart, BackupReader, BackupRequest, BackupResponse,
-    BackupWriter,
+    BackupHeader, BackupHello, BackupPart, BackupRequest, BackupResponse, TopicBackupReader,
+    TopicBackupWriter,
 };
 use quorate_types::{TopicId, Uuid};
 
@@ -15,7 +15,7 @@ use quorate_types::{TopicId, Uuid};
 /// # Panics
 /// If a parser panics, or if the reader refuses or changes what the writer has accepted.
 pub fn check(data: &[u8]) -> bool {
-    if let Ok(mut reader) = BackupReader::new(data) {
+    if let Ok(mut reader) = TopicBackupReader::new(data) {
         while let Ok(Some(_)) = reader.read() {}
     }
     let records = Bytes::copy_from_slice(data);
@@ -35,11 +35,11 @@ pub fn check(data: &[u8]) -> bool {
         settings: BTreeMap::new(),
     };
     let (mut writer, part) =
-        (BackupWriter::new(Vec::new(), header).unwrap(), BackupPart { index: 0, records });
+        (TopicBackupWriter::new(Vec::new(), header).unwrap(), BackupPart { index: 0, records });
     if writer.write(part.clone()).is_err() {
         return false;
     }
-    let mut reader = BackupReader::new(&writer.output[..]).unwrap();
+    let mut reader = TopicBackupReader::new(&writer.output[..]).unwrap();
     assert_eq!(reader.read().unwrap(), Some(part));
     assert_eq!(reader.read().is_ok(), writer.contents.is_complete());
     writer.contents.is_complete()

@@ -145,7 +145,7 @@ mod watermarks;
 mod writers;
 
 pub use backup::{
-    BackupContents, BackupHeader, BackupPart, BackupReader, BackupWriter, PartitionBackup,
+    BackupContents, BackupHeader, BackupPart, PartitionBackup, TopicBackupReader, TopicBackupWriter,
 };
 pub use backup_messages::{
     BackupHello, BackupRefusal, BackupRequest, BackupResponse, ImportedPart, LeaderDescription,

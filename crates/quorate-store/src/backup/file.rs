@@ -123,19 +123,19 @@ const FIRST_FRAME: (u64, u32) = (MAGIC.len() as u64 + 2, 0);
 
 /// Writes a backup.
 #[derive(Debug)]
-pub struct BackupWriter<W> {
+pub struct TopicBackupWriter<W> {
     /// The destination.
     pub output: W,
     /// What has been written.
     pub contents: BackupContents,
 }
 
-impl<W: Write> BackupWriter<W> {
+impl<W: Write> TopicBackupWriter<W> {
     /// Writes the header.
-    pub fn new(mut output: W, header: BackupHeader) -> io::Result<BackupWriter<W>> {
+    pub fn new(mut output: W, header: BackupHeader) -> io::Result<TopicBackupWriter<W>> {
         output.write_all(&[&MAGIC[..], &FORMAT_VERSION.to_be_bytes()].concat())?;
         let mut writer =
-            BackupWriter { output, contents: BackupContents::new(header, FIRST_FRAME) };
+            TopicBackupWriter { output, contents: BackupContents::new(header, FIRST_FRAME) };
         writer.write_frame(&writer.contents.header.encode(), &[])?;
         Ok(writer)
     }
@@ -163,15 +163,15 @@ impl<W: Write> BackupWriter<W> {
 
 /// Reads a backup, and yields only what it has verified.
 #[derive(Debug)]
-pub struct BackupReader<R> {
+pub struct TopicBackupReader<R> {
     input: R,
     /// What has been read.
     pub contents: BackupContents,
 }
 
-impl<R: Read> BackupReader<R> {
+impl<R: Read> TopicBackupReader<R> {
     /// Reads the header.
-    pub fn new(mut input: R) -> io::Result<BackupReader<R>> {
+    pub fn new(mut input: R) -> io::Result<TopicBackupReader<R>> {
         let prefix = read_up_to(&mut input, MAGIC.len() + 2)?;
         let Some(&[high, low]) = prefix.strip_prefix(MAGIC) else {
             return Err(invalid(
@@ -189,7 +189,7 @@ impl<R: Read> BackupReader<R> {
         let (frame, after) = read_frame(&mut input, FIRST_FRAME)?;
         let header =
             BackupHeader::decode(frame).map_err(|_| damage("is invalid", FIRST_FRAME.0))?;
-        Ok(BackupReader { input, contents: BackupContents::new(header, after) })
+        Ok(TopicBackupReader { input, contents: BackupContents::new(header, after) })
     }
 
     /// The next part, or `None` at the end of a complete backup.

@@ -11,6 +11,8 @@ mod import;
 mod records;
 
 pub(crate) use self::export::Cursor;
-pub use self::file::{BackupContents, BackupHeader, BackupPart, BackupReader, BackupWriter};
+pub use self::file::{
+    BackupContents, BackupHeader, BackupPart, TopicBackupReader, TopicBackupWriter,
+};
 pub(crate) use self::import::Imports;
 pub use self::records::PartitionBackup;

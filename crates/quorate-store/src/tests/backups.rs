@@ -45,7 +45,7 @@ impl Cluster {
             settings: [("retention.ms".into(), "60000".into())].into(),
         };
         let (mut writer, mut cursor) =
-            (BackupWriter::new(Vec::new(), header).unwrap(), Bytes::new());
+            (TopicBackupWriter::new(Vec::new(), header).unwrap(), Bytes::new());
         for step in 0..1000 {
             let leader = before_step(self, step);
             match self.call(leader, BackupRequest::Export(cursor.clone())) {
@@ -120,7 +120,7 @@ impl Cluster {
 }
 
 fn read(file: &[u8]) -> io::Result<(Vec<BackupPart>, PartitionBackup)> {
-    let mut reader = BackupReader::new(file)?;
+    let mut reader = TopicBackupReader::new(file)?;
     let parts = std::iter::from_fn(|| reader.read().transpose()).collect::<io::Result<_>>()?;
     Ok((parts, reader.contents.partitions[&0]))
 }

@@ -207,7 +207,7 @@ async fn an_interrupted_restore_serves_nobody_and_continues() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_mark_on_a_topic_with_writes_costs_no_replica() {
     let cluster = Cluster::with_backup().await;
-    let id = quorate_store::BackupReader::new(std::fs::File::open(&cluster.file).unwrap())
+    let id = quorate_store::TopicBackupReader::new(std::fs::File::open(&cluster.file).unwrap())
         .unwrap()
         .contents
         .header

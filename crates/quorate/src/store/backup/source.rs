@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_store::{BackupHeader, BackupPart, BackupReader};
+use quorate_store::{BackupHeader, BackupPart, TopicBackupReader};
 
 use super::{BackupProgress, BackupStep, TopicBackup, TopicBackupError, with_file};
 
-type Reader = BackupReader<Box<dyn Read + Send>>;
+type Reader = TopicBackupReader<Box<dyn Read + Send>>;
 
 pub(super) struct Source {
     path: PathBuf,
@@ -36,7 +36,7 @@ impl Source {
             Ok(Source {
                 path: owned,
                 file,
-                reader: Arc::new(Mutex::new(BackupReader::new(input)?)),
+                reader: Arc::new(Mutex::new(TopicBackupReader::new(input)?)),
             })
         })
         .await
@@ -55,7 +55,7 @@ impl Source {
         with_file(&self.path, move || {
             let mut file = file.ok_or(io::ErrorKind::NotSeekable)?;
             file.rewind()?;
-            *reader.lock() = BackupReader::new(Box::new(file) as _)?;
+            *reader.lock() = TopicBackupReader::new(Box::new(file) as _)?;
             Ok(())
         })
         .await

@@ -12,8 +12,8 @@ use quorate_metadata::__private::store_settings::{
 use quorate_metadata::{ConfigResource, PartitionId};
 use quorate_runtime::{BackupFile, BackupOutput, Clock, os_seeded_rng};
 use quorate_store::{
-    BackupHeader, BackupPart, BackupReader, BackupRequest, BackupResponse, BackupWriter,
-    StateOutcome,
+    BackupHeader, BackupPart, BackupRequest, BackupResponse, StateOutcome, TopicBackupReader,
+    TopicBackupWriter,
 };
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -108,12 +108,15 @@ async fn describe_topic(nodes: &mut Nodes) -> Result<BackupHeader, TopicBackupEr
 }
 
 /// Also returns whether the file is the standard output.
-fn begin_file(path: &Path, header: BackupHeader) -> io::Result<(BackupWriter<BackupFile>, bool)> {
+fn begin_file(
+    path: &Path,
+    header: BackupHeader,
+) -> io::Result<(TopicBackupWriter<BackupFile>, bool)> {
     let output = BackupOutput::open_path(path)?;
 
     // After a deletion, a nightly job would replace the last good backup by that of an empty topic.
     let is_same_topic = |file| {
-        BackupReader::new(file).is_ok_and(|it| it.contents.header.topic_id == header.topic_id)
+        TopicBackupReader::new(file).is_ok_and(|it| it.contents.header.topic_id == header.topic_id)
     };
     if !output.open_earlier()?.is_none_or(is_same_topic) {
         return Err(io::Error::other(
@@ -123,7 +126,10 @@ fn begin_file(path: &Path, header: BackupHeader) -> io::Result<(BackupWriter<Bac
     }
 
     let is_standard_output = output.is_standard_output();
-    Ok((BackupWriter::new(output.into_file(Clock::new().now().wall)?, header)?, is_standard_output))
+    Ok((
+        TopicBackupWriter::new(output.into_file(Clock::new().now().wall)?, header)?,
+        is_standard_output,
+    ))
 }
 
 async fn export(nodes: &mut Nodes, partition: PartitionId, parts: &PartSender) {
