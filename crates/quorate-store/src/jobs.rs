@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_broker::__private::store::WatchedWork;
@@ -16,12 +17,15 @@ use crate::scrub::{FinishedStep, ScrubStep};
 use crate::syncs::{SegmentFlush, SharedSync};
 use crate::watermarks::Watermarks;
 
-/// The most jobs that run at once for the logs, for the states, and for the flushes of a journal.
-/// Each needs a thread, and may keep a file open.
+/// The most jobs that run at once in each queue: for the logs, the states, the reads, the flushes
+/// of a journal, and the paced work. Each needs a thread, and may keep a file open.
 pub const MAX_JOBS: usize = 256;
 
 /// A topic whose files hang must leave threads to the other topics.
 pub(crate) const MAX_JOBS_PER_TOPIC: usize = 64;
+
+/// Clients' reads must leave the processors to the commits.
+pub(crate) const MAX_READS_PER_TOPIC: usize = 16;
 
 /// No commit waits for a flush, which must leave the disk to the commits.
 pub(crate) const MAX_FLUSHES_PER_TOPIC: usize = 4;
@@ -34,6 +38,7 @@ const MAX_WAITING_BYTES: usize = 64 << 20;
 pub struct StoreJob {
     pub(crate) job: Job,
     pub(crate) began: MonoTime,
+    pub(crate) is_paced: bool,
     /// The work of a state may rightly take long, so its replica watches it instead of the broker.
     pub(crate) watched: Option<WatchedWork>,
 }
@@ -48,6 +53,7 @@ pub(crate) enum Job {
     Probe(Vec<Arc<Watermarks>>),
     Scrub(ScrubStep),
     State(PartitionId, Work),
+    Read(PartitionId, Work),
 }
 
 /// The result of a [`StoreJob`].
@@ -55,6 +61,9 @@ pub(crate) enum Job {
 pub struct StoreJobResult {
     pub(crate) result: JobResult,
     pub(crate) began: MonoTime,
+    pub(crate) is_paced: bool,
+    /// How long the job has run on its thread, if the driver has measured that.
+    pub run_time: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -67,12 +76,15 @@ pub(crate) enum JobResult {
     Probe,
     Scrub(FinishedStep),
     State(PartitionId),
+    Read(PartitionId),
 }
 
 impl Job {
     pub(crate) fn partition(&self) -> Option<PartitionId> {
         match self {
-            Job::Sync(partition, _) | Job::State(partition, _) => Some(*partition),
+            Job::Sync(partition, _) | Job::State(partition, _) | Job::Read(partition, _) => {
+                Some(*partition)
+            }
             Job::Round(_, _, round) => Some(round.partition),
             Job::Scrub(step) => Some(step.position.partition),
             Job::SegmentFlush(flush) => Some(flush.partition),
@@ -111,6 +123,12 @@ impl StoreJob {
             }
             Job::Round(replica, inputs, mut round) => {
                 replica.lock().run(inputs, &mut round);
+
+                // The sync is most of the cost, so it belongs to the paced job.
+                if let Some(sync) = round.sync.take_if(|_| self.is_paced) {
+                    let synced = Input::Synced(sync.run());
+                    replica.lock().run(vec![synced], &mut round);
+                }
                 JobResult::Round(round)
             }
             Job::Flush(file) => {
@@ -127,8 +145,12 @@ impl StoreJob {
                 work();
                 JobResult::State(partition)
             }
+            Job::Read(partition, Work(work)) => {
+                work();
+                JobResult::Read(partition)
+            }
         };
-        StoreJobResult { result, began: self.began }
+        StoreJobResult { result, began: self.began, is_paced: self.is_paced, run_time: None }
     }
 }
 

@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `node` | queues the inputs of each replica, and decides which replica runs next, and where |
 //! | `probes` | finds the peers that this node cannot reach |
+//! | `pacer` | lets the commits go before consumers that catch up, backups and restores |
 //! | `jobs` | runs what may wait for the disk, and limits how much of it runs at once |
 //! | `syncs` | lets concurrent syncs share one, in the journal of their directory |
 //! | `storage` | opens, measures and removes replicas for the broker |
@@ -20,6 +21,7 @@
 //! | `replica` | gives one partition its role, its syncs and its watermark |
 //! | `retention` | removes the entries that are due |
 //! | `leader`, `follower`, `reads` | serve the writes, fetches and reads of that partition |
+//! | `file_reads` | loads the entries of those reads, without the replica's lock |
 //! | `backup` | exports the partition for a backup, and imports one |
 //! | `state` | applies the entries to the user's state, and writes and copies its checkpoints |
 //! | `wakes` | submits the commands that a state asks for |
@@ -54,7 +56,8 @@
 //! 7. **An in-sync follower's fetch waits at the leader, without a timeout.** Any other follower
 //!    repeats its fetch, because only a fetch adds it to the ISR. A new connection repeats all
 //!    fetches.
-//! 8. **In-sync replicas go first.** Copies take turns, and old entries are read in jobs.
+//! 8. **In-sync replicas go first.** Copies take turns. Clients' reads hold no lock while they wait
+//!    for the disk, and those that catch up yield to the commits.
 //! 9. **A replica that may have lost entries is *suspect* until it is in the ISR.** No election
 //!    relies on a suspect. All other replicas prove what is committed, even after a crash.
 //! 10. **Damage is mended in place, and cuts nothing** unless the partition has gone on without
@@ -113,6 +116,7 @@ mod callers;
 mod codec;
 mod copies;
 mod epochs;
+mod file_reads;
 mod follower;
 mod history;
 mod hosted;
@@ -123,6 +127,7 @@ mod log;
 mod mender;
 mod messages;
 mod node;
+mod pacer;
 mod probes;
 mod reads;
 mod receipt;

@@ -1,10 +1,10 @@
 //! Schedules the replicas of a node.
 //!
 //! A replica runs a [round](Round) on the driver's thread when it has inputs or its timer is due.
-//! Such a round touches no file. Whatever may wait for the disk is a job: a sync runs beside the
-//! replica, and any other job runs the replica's round itself, while its inputs wait. So a slow
-//! disk operation delays only its own partition. The flushes of the watermarks and the steps of the
-//! scrub are jobs too.
+//! Such a round touches no file. Whatever may wait for the disk is a job: a sync or a client's read
+//! runs beside the replica, and any other job runs the replica's round itself, while its inputs
+//! wait. So a slow disk operation delays only its own partition. The flushes of the watermarks and
+//! the steps of the scrub are jobs too.
 //!
 //! The controller compares the disks of the nodes. So a node without syncs probes its disks, or it
 //! could not show that they are quick, or have recovered.
@@ -22,10 +22,12 @@ use crate::follower::SMALL_RESPONSE_BYTES;
 use crate::hosted::HostedReplicas;
 use crate::io_errors::is_refusal;
 use crate::jobs::{
-    Job, JobQueue, JobResult, MAX_FLUSHES_PER_TOPIC, MAX_JOBS_PER_TOPIC, StoreJob, StoreJobResult,
+    Job, JobQueue, JobResult, MAX_FLUSHES_PER_TOPIC, MAX_JOBS_PER_TOPIC, MAX_READS_PER_TOPIC,
+    StoreJob, StoreJobResult,
 };
 use crate::log::LogSync;
 use crate::messages::{Body, Peer, PeerMessage, PeerProtocolError};
+use crate::pacer::Pacer;
 use crate::probes::PeerProbes;
 use crate::replica::Input;
 use crate::requests::{StoreError, StoreRequest, StoreResponse};
@@ -82,7 +84,7 @@ struct Slot {
     is_ready: bool,
     is_in_job: bool,
     needs_job: bool,
-    read_time: Duration,
+    is_restoring: bool,
     timer: Option<MonoTime>,
 }
 
@@ -96,7 +98,9 @@ pub struct StoreNode {
     jobs: JobQueue,
     /// States that hang must leave the threads of the logs alone.
     state_jobs: JobQueue,
+    read_jobs: JobQueue,
     flush_jobs: JobQueue,
+    pacer: Pacer,
     syncs: Syncs,
     turns: Turns,
     /// How long the last sync has taken.
@@ -135,7 +139,9 @@ impl StoreNode {
         StoreNode {
             replicas,
             state_jobs: JobQueue::new(MAX_JOBS_PER_TOPIC),
+            read_jobs: JobQueue::new(MAX_READS_PER_TOPIC),
             flush_jobs: JobQueue::new(MAX_FLUSHES_PER_TOPIC),
+            pacer: Pacer::new(),
             syncs: Syncs::default(),
             turns,
             slots: BTreeMap::new(),
@@ -238,6 +244,7 @@ impl StoreNode {
     /// Takes the result of a job.
     pub fn on_job_done(&mut self, now: MonoTime, result: StoreJobResult) {
         let duration = now.since(result.began);
+        let run_time = result.run_time.unwrap_or(duration);
         let partition = match result.result {
             JobResult::Sync(partition, result) => {
                 self.on_synced(now, duration);
@@ -271,8 +278,18 @@ impl StoreNode {
                 let slot = self.slots.entry(partition).or_default();
                 assert!(slot.is_in_job, "{partition} has run in two jobs at once");
                 slot.is_in_job = false;
-                slot.read_time = if round.has_changed_segments { Duration::ZERO } else { duration };
+                if round.has_exported {
+                    self.pacer.charge(run_time);
+                }
                 self.finish_round(*round);
+                partition
+            }
+            JobResult::Read(partition) if !result.is_paced => {
+                self.schedule(partition);
+                return self.read_jobs.on_done(partition.topic);
+            }
+            JobResult::Read(partition) => {
+                self.schedule(partition);
                 partition
             }
             JobResult::Flush(directory) => {
@@ -294,7 +311,11 @@ impl StoreNode {
             }
         };
 
-        self.jobs.on_done(partition.topic);
+        if result.is_paced {
+            self.pacer.on_done(partition.topic, run_time);
+        } else {
+            self.jobs.on_done(partition.topic);
+        }
 
         // A replica that has become ready during its job has lost its place in the queue.
         if let Some(slot) = self.slots.get_mut(&partition)
@@ -358,10 +379,18 @@ impl StoreNode {
         while let Some(flush) = self.syncs.take_flush(self.now) {
             self.flush_jobs.push(flush.partition.topic, Job::SegmentFlush(flush), 0);
         }
-        while let Some(job) =
-            self.jobs.pop().or_else(|| self.state_jobs.pop()).or_else(|| self.flush_jobs.pop())
+        while let Some(job) = self
+            .jobs
+            .pop()
+            .or_else(|| self.state_jobs.pop())
+            .or_else(|| self.read_jobs.pop())
+            .or_else(|| self.flush_jobs.pop())
         {
             self.start_job(job);
+        }
+        while let Some(job) = self.pacer.pop(self.now) {
+            let job = StoreJob { is_paced: true, ..self.watch(job) };
+            self.outputs.push_back(StoreOutput::Run(job));
         }
     }
 
@@ -448,7 +477,8 @@ impl StoreNode {
         let of_replicas = self.timers.first().map(|(at, _)| *at);
         let pulse = self.pulse.as_ref().map(|(due, _)| *due);
         let of_node = [self.callers.deadline(), self.next_flush, self.scrub.deadline(), pulse];
-        of_node.into_iter().flatten().chain(of_replicas).chain(self.syncs.deadline()).min()
+        let of_jobs = [self.syncs.deadline(), self.pacer.deadline(self.now)];
+        of_node.into_iter().chain(of_jobs).flatten().chain(of_replicas).min()
     }
 
     fn schedule(&mut self, partition: PartitionId) -> &mut Slot {
@@ -465,6 +495,7 @@ impl StoreNode {
         round.steady_since = self.steady_since;
         round.confirmed = self.confirmed;
         round.is_backlogged = self.jobs.is_backlogged(partition.topic);
+        round.paced_jobs = self.pacer.waiting();
 
         // When all disks become slow at once, this node's sync of a batch may have been the last
         // quick one. The flush after the previous commit then shows that the follower is no worse.
@@ -481,7 +512,6 @@ impl StoreNode {
             return;
         };
         slot.is_ready = false;
-        round.read_time = std::mem::take(&mut slot.read_time);
         let inputs = std::mem::take(&mut slot.inputs);
         for input in &inputs {
             if let Input::Message(_, body) = input {
@@ -501,15 +531,16 @@ impl StoreNode {
             return self.finish_round(round);
         }
         slot.is_in_job = true;
-        self.jobs.push(
-            partition.topic,
-            Job::Round(replica.clone(), inputs, round.in_job().into()),
-            0,
-        );
+        let job = Job::Round(replica.clone(), inputs, round.in_job().into());
+        if slot.is_restoring {
+            self.pacer.push(partition.topic, job);
+        } else {
+            self.jobs.push(partition.topic, job, 0);
+        }
     }
 
     fn finish_round(&mut self, round: Round) {
-        let Round { partition, needs_job, deadline, .. } = round;
+        let Round { partition, needs_job, is_restoring, deadline, .. } = round;
         let has_inputs = self.slots.get(&partition).is_some_and(|slot| !slot.inputs.is_empty());
         if !needs_job && !round.has_unsynced && !has_inputs {
             self.end_turn(partition);
@@ -524,6 +555,7 @@ impl StoreNode {
         let timer = deadline.map(|at| MonoTime(at.0.next_multiple_of(step)));
         let slot = self.slots.entry(partition).or_default();
         slot.needs_job = needs_job;
+        slot.is_restoring = is_restoring;
         let earlier = std::mem::replace(&mut slot.timer, timer);
         if earlier != timer {
             if let Some(at) = earlier {
@@ -545,16 +577,23 @@ impl StoreNode {
     }
 
     fn start_job(&mut self, job: Job) {
+        self.outputs.push_back(StoreOutput::Run(self.watch(job)));
+    }
+
+    fn watch(&self, job: Job) -> StoreJob {
         let topic = job.partition().map(|partition| partition.topic);
         let link = self.link.as_ref().filter(|_| !matches!(job, Job::State(..)));
-        let may_read = matches!(job, Job::Round(..) | Job::Scrub(_));
+        let may_read = matches!(job, Job::Round(..) | Job::Read(..) | Job::Scrub(_));
         let watched = link.map(|(work, _)| work.begin(self.now, topic, may_read));
-        self.outputs.push_back(StoreOutput::Run(StoreJob { job, began: self.now, watched }));
+        StoreJob { job, began: self.now, is_paced: false, watched }
     }
 
     fn emit(&mut self, round: Round) {
         for (to, message, is_copy) in round.messages {
             self.send(to, message, is_copy);
+        }
+        if round.sync.is_some() && !round.is_restoring {
+            self.pacer.on_write(self.now);
         }
         if let Some(sync) =
             round.sync.and_then(|sync| self.syncs.add(self.now, round.partition, sync))
@@ -563,6 +602,14 @@ impl StoreNode {
         }
         for work in round.work {
             self.state_jobs.push(round.partition.topic, Job::State(round.partition, work), 0);
+        }
+        for (work, is_paced) in round.reads {
+            let job = Job::Read(round.partition, work);
+            if is_paced {
+                self.pacer.push(round.partition.topic, job);
+            } else {
+                self.read_jobs.push(round.partition.topic, job, 0);
+            }
         }
         debug_assert!(round.queries.is_empty(), "no state has taken a query");
         for (request, result) in round.responses {

@@ -3,15 +3,17 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_broker::__private::store::ReplicaAccess;
-use quorate_broker::replicas::{LogPosition, PartitionReplica, ReplicaLog, UnconfirmedRead};
+use quorate_broker::replicas::{
+    LogEntry, LogPosition, PartitionReplica, ReplicaLog, UnconfirmedRead,
+};
 use quorate_metadata::PartitionId;
-use quorate_types::{MonoTime, Offset};
+use quorate_types::{ErrorCode, MonoTime, Offset};
 
 use crate::backup::Cursor;
 use crate::backup_messages::BackupResponse;
 use crate::callers::StoreCaller;
+use crate::file_reads::FileReads;
 use crate::leader::IDLE_POLL_INTERVAL;
 use crate::log::SegmentLog;
 use crate::messages::{Body, Peer};
@@ -19,14 +21,11 @@ use crate::requests::{Entry, Freshness, StoreError, StoreResponse, Token};
 use crate::round::{Query, Round};
 use crate::user_state::StateRead;
 
-/// A read returns about this much at most, and a job reads about this much before writes go on.
-const MAX_READ_BYTES: usize = 4 << 20;
+/// A read returns about this much at most.
+pub(crate) const MAX_READ_BYTES: usize = 4 << 20;
 
-/// Each read may wait for the disk, and the partition's writes wait for the job. So a job has only
-/// a few reads, unless the previous job was so quick that the page cache must have served it.
-const READS_PER_JOB: usize = 8;
-const CACHED_READS_PER_JOB: usize = 32;
-const MAX_CACHED_JOB_TIME: Duration = Duration::from_millis(2);
+/// The partition's writes wait for the reads under its lock.
+const LOCKED_READS_PER_JOB: usize = 4;
 
 const MENDING_DELAY: Duration = Duration::from_millis(50);
 
@@ -44,6 +43,8 @@ pub(crate) struct PendingRead {
     pub from: Offset,
     pub max_bytes: usize,
     pub kind: ReadKind,
+    /// What a task has read from `from` on.
+    pub loaded: Vec<LogEntry>,
 }
 
 #[derive(Debug)]
@@ -59,15 +60,28 @@ pub(crate) enum ReadKind {
 }
 
 impl PendingRead {
-    pub(crate) fn next(caller: StoreCaller, after: Option<Token>, now: MonoTime) -> PendingRead {
-        let until = (now + CONSUMER_WAIT).0.next_multiple_of(CONSUMER_WAIT_STEP.as_micros() as u64);
+    pub(crate) fn new(
+        caller: StoreCaller,
+        freshness: Freshness,
+        from: Offset,
+        max_bytes: usize,
+        kind: ReadKind,
+    ) -> PendingRead {
         PendingRead {
             caller,
-            freshness: after.map_or(Freshness::Any, Freshness::After),
-            from: after.map_or(Offset::ZERO, |token| Offset(token.offset.0.saturating_add(1))),
-            max_bytes: CONSUMER_BYTES,
-            kind: ReadKind::Next(MonoTime(until)),
+            freshness,
+            from: from.max(Offset::ZERO),
+            max_bytes,
+            kind,
+            loaded: Vec::new(),
         }
+    }
+
+    pub(crate) fn next(caller: StoreCaller, after: Option<Token>, now: MonoTime) -> PendingRead {
+        let until = (now + CONSUMER_WAIT).0.next_multiple_of(CONSUMER_WAIT_STEP.as_micros() as u64);
+        let freshness = after.map_or(Freshness::Any, Freshness::After);
+        let from = after.map_or(Offset::ZERO, |token| Offset(token.offset.0.saturating_add(1)));
+        PendingRead::new(caller, freshness, from, CONSUMER_BYTES, ReadKind::Next(MonoTime(until)))
     }
 
     fn waits_until(&self) -> MonoTime {
@@ -79,8 +93,7 @@ impl PendingRead {
         freshness: Freshness,
         read: StateRead,
     ) -> PendingRead {
-        let (from, kind) = (Offset(i64::MAX), ReadKind::State(read));
-        PendingRead { caller, freshness, from, max_bytes: 0, kind }
+        PendingRead::new(caller, freshness, Offset(i64::MAX), 0, ReadKind::State(read))
     }
 }
 
@@ -90,7 +103,9 @@ pub(crate) struct Reads {
     unconfirmed: VecDeque<(UnconfirmedRead, PendingRead)>,
     /// The reads that need no confirmation, or have it. They may wait for a commit.
     ready: Vec<PendingRead>,
-    /// The reads that wait only for their turn in a job.
+    files: FileReads,
+    /// The reads that need a file under the lock: to tell what a trim or damage means for them, or
+    /// for a step of a backup.
     due: VecDeque<PendingRead>,
     /// The reads that have met a damaged entry, and when they try again.
     blocked: Vec<PendingRead>,
@@ -134,6 +149,7 @@ impl Reads {
     pub(crate) fn refuse_all(&mut self, round: &mut Round) {
         self.refuse_unconfirmed(round);
         self.ready.append(&mut self.idle);
+        self.ready.extend(self.files.take_all());
         for read in self.ready.drain(..).chain(self.due.drain(..)).chain(self.blocked.drain(..)) {
             round.fail(&read.caller, StoreError::NotLeader);
         }
@@ -189,28 +205,36 @@ impl Reads {
                 || read.from < replica.log().start().offset
                 || matches!(read.kind, ReadKind::Export { .. });
             match is_fresh(replica, &read, round.partition) {
-                Ok(true) if needs_file => self.due.push_back(read),
-                _ => _ = self.respond(replica, read, round),
+                Ok(true) if needs_file => self.files.add(replica.log(), read),
+                _ => self.respond(replica, read, round),
             }
         }
-        self.serve_from_files(replica, round);
+        for read in self.files.poll(replica, round) {
+            let is_served = !matches!(read.kind, ReadKind::Export { .. })
+                && are_current(replica, &read.loaded, read.from)
+                && read.loaded.iter().any(|entry| !entry.data.is_empty());
+            if is_served {
+                self.respond(replica, read, round);
+            } else {
+                self.due.push_back(read);
+            }
+        }
+        self.serve_under_lock(replica, round);
         if let Some((_, at)) = self.idle_until {
             round.wake_at(at);
         }
     }
 
-    fn serve_from_files(&mut self, replica: &mut Replica, round: &mut Round) {
+    fn serve_under_lock(&mut self, replica: &mut Replica, round: &mut Round) {
         // The outputs of a job leave only at its end.
         let may_read = round.is_in_job() && !round.advances_write();
-        let is_cached = !round.read_time.is_zero() && round.read_time < MAX_CACHED_JOB_TIME;
-        let max_count = if is_cached { CACHED_READS_PER_JOB } else { READS_PER_JOB };
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
         while let Some(read) = self.due.pop_front() {
             if read.caller.has_given_up() {
                 round.fail(&read.caller, StoreError::TimedOut);
-            } else if may_read && count < max_count && bytes < MAX_READ_BYTES {
+            } else if may_read && count < LOCKED_READS_PER_JOB {
                 count += 1;
-                bytes += self.respond(replica, read, round);
+                self.respond(replica, read, round);
             } else {
                 self.due.push_front(read);
                 return round.request_job();
@@ -218,8 +242,10 @@ impl Reads {
         }
     }
 
-    /// Responds, unless the read has to wait. Returns the bytes that were read.
-    fn respond(&mut self, replica: &mut Replica, read: PendingRead, round: &mut Round) -> usize {
+    /// Responds, unless the read has to wait.
+    fn respond(&mut self, replica: &mut Replica, mut read: PendingRead, round: &mut Round) {
+        let loaded = std::mem::take(&mut read.loaded);
+
         // The high watermark may advance during the read, and must then wake an idle consumer.
         let high_watermark = replica.high_watermark();
 
@@ -234,15 +260,17 @@ impl Reads {
                 let position =
                     LogPosition { offset, last_epoch: replica.log().epoch_at(offset - 1) };
                 round.queries.push(Query { caller: read.caller, position, read: Some(function) });
-                return 0;
+                return;
             }
             Ok(true) if let ReadKind::Export { cursor, has_state } = read.kind => {
-                let response =
-                    cursor.export(replica, has_state).unwrap_or_else(BackupResponse::Refused);
+                let response = cursor
+                    .export(replica, has_state, loaded)
+                    .unwrap_or_else(BackupResponse::Refused);
                 round.respond(&read.caller, Ok(StoreResponse::Backup(response)));
-                return MAX_READ_BYTES;
+                round.has_exported = true;
+                return;
             }
-            Ok(true) => Some(read_entries(replica, round.partition, &read)),
+            Ok(true) => Some(read_entries(replica, round.partition, &read, loaded)),
             Ok(false) => None,
             Err(error) => Some(Err(error)),
         };
@@ -254,11 +282,11 @@ impl Reads {
                     self.retry_at = round.now + MENDING_DELAY;
                 }
                 self.blocked.extend(Some(read).filter(|read| round.keep_waiting(&read.caller)));
-                return 0;
+                return;
             }
             None => {
                 self.ready.extend(Some(read).filter(|read| round.keep_waiting(&read.caller)));
-                return 0;
+                return;
             }
             Some(Ok(entries))
                 if entries.is_empty()
@@ -268,15 +296,13 @@ impl Reads {
                     let (end, at) = self.idle_until.get_or_insert((high_watermark, until));
                     (*end, *at) = (high_watermark.min(*end), until.min(*at));
                     self.idle.push(read);
-                    return 0;
+                    return;
                 }
                 if self.is_in_sync { Ok(entries) } else { Err(StoreError::NotLeader) }
             }
             Some(result) => result,
         };
-        let bytes = result.iter().flatten().map(|entry| entry.data.len()).sum();
         round.respond(&read.caller, result.map(StoreResponse::Entries));
-        bytes
     }
 }
 
@@ -304,13 +330,35 @@ fn has_committed(replica: &Replica, token: Token, id: PartitionId) -> Result<boo
     if has_gone_on { Err(StoreError::UnknownToken) } else { Ok(false) }
 }
 
+/// Whether a task has loaded entries from `from` on that the log still has, as committed ones.
+fn are_current(replica: &Replica, loaded: &[LogEntry], from: Offset) -> bool {
+    loaded.first().is_some_and(|first| first.offset == from)
+        && loaded.last().is_some_and(|last| last.end <= replica.high_watermark())
+        && replica.log().start().offset <= from
+        && replica.log().has_all(loaded)
+}
+
+/// Returns the loaded entries if they are of use, and otherwise reads the log.
+pub(crate) fn read_committed(
+    replica: &mut Replica,
+    loaded: Vec<LogEntry>,
+    from: Offset,
+    max_bytes: usize,
+) -> Result<Vec<LogEntry>, ErrorCode> {
+    if are_current(replica, &loaded, from) {
+        return Ok(loaded);
+    }
+    replica.read_to_high_watermark(from, max_bytes)
+}
+
 fn read_entries(
     replica: &mut Replica,
     partition: PartitionId,
     read: &PendingRead,
+    mut loaded: Vec<LogEntry>,
 ) -> Result<Vec<Entry>, StoreError> {
     let max_bytes = read.max_bytes.min(MAX_READ_BYTES);
-    let mut from = read.from.max(Offset::ZERO);
+    let mut from = read.from;
     let start = replica.log().start().offset;
     if from < start {
         // A reader that has missed only empty entries has missed nothing.
@@ -323,20 +371,14 @@ fn read_entries(
 
     // An empty result must mean that nothing follows, so the empty entries are skipped.
     while from < replica.high_watermark() {
-        let read = replica.read_to_high_watermark(from, max_bytes);
+        let read = read_committed(replica, std::mem::take(&mut loaded), from, max_bytes);
         let read = read.map_err(|_| replica.log().refusal_or(StoreError::Unavailable))?;
         assert!(read.first().is_none_or(|first| first.offset == from), "a read skips an entry");
 
-        let mut entries = Vec::new();
-        for entry in read.iter().filter(|entry| !entry.data.is_empty()) {
-            let mut entry = Entry::of_write(partition, entry).ok_or(StoreError::Unavailable)?;
-
-            // The copy keeps a small entry from holding the whole buffer of the read.
-            if !replica.log().has_in_memory(entry.offset) {
-                entry.data = Bytes::copy_from_slice(&entry.data);
-            }
-            entries.push(entry);
-        }
+        let writes = read.iter().filter(|entry| !entry.data.is_empty());
+        let entries: Option<Vec<_>> =
+            writes.map(|entry| Entry::of_write(partition, entry)).collect();
+        let entries = entries.ok_or(StoreError::Unavailable)?;
         match read.last() {
             Some(last) if entries.is_empty() => from = last.end,
             _ => return Ok(entries),

@@ -16,12 +16,12 @@ use quorate_metadata::__private::store_settings::{
 use quorate_metadata::__private::watermarks::LogTrust;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Offset};
 
-use crate::backup::{Cursor, Imports};
+use crate::backup::{Cursor, Imports, STEP_BYTES};
 use crate::backup_messages::{BackupRequest, BackupResponse, LeaderDescription, StateOutcome};
 use crate::callers::StoreCaller;
 use crate::follower::Follower;
 use crate::leader::{Leader, MAX_BATCH_WRITES, PendingWrite, refuse_fetch};
-use crate::log::{FinishedSync, SegmentLog};
+use crate::log::{FinishedSync, SegmentLog, SegmentRead};
 use crate::mender::{Mender, refuse_supply};
 use crate::messages::Body;
 use crate::reads::{PendingRead, ReadKind, Reads};
@@ -277,7 +277,6 @@ impl StoreReplica {
             return inputs.into_iter().for_each(|input| input.refuse(round));
         }
 
-        let segments = self.replica.log().segments.numbers();
         self.take_next_role(round);
         for input in inputs {
             self.handle(input, round);
@@ -327,8 +326,7 @@ impl StoreReplica {
         }
         self.store_watermark();
 
-        let log = self.replica.log();
-        round.has_changed_segments = log.segments.numbers() != segments;
+        round.is_restoring = self.mark.is_some();
         round.has_unsynced = self.is_syncing;
 
         // The next round responds to those who wait, or looks at the damage that a read has met.
@@ -411,6 +409,17 @@ impl StoreReplica {
         if std::mem::replace(&mut self.described_trust, trust) != trust {
             StoreLink(self.replica.directory()).report_changed_log(round.partition);
         }
+    }
+
+    /// The read of the next entries of `position`, if they are inside a segment.
+    pub(crate) fn plan_scrub(
+        &self,
+        position: ScrubPosition,
+        max_bytes: usize,
+    ) -> Option<SegmentRead> {
+        let is_open = !matches!(self.role, Role::Stopped) && !self.replica.is_offline();
+        let plan = self.replica.log().plan_read(position.from..position.until, max_bytes);
+        plan.filter(|plan| is_open && !plan.begins_segment())
     }
 
     /// Reads the next entries of `position`, and moves it past them. Returns their bytes.
@@ -506,8 +515,7 @@ impl StoreReplica {
                 );
             }
             (Input::Request(caller, StoreRequest::Read { freshness, from, max_bytes }), _) => {
-                let read =
-                    PendingRead { caller, freshness, from, max_bytes, kind: ReadKind::Entries };
+                let read = PendingRead::new(caller, freshness, from, max_bytes, ReadKind::Entries);
                 self.reads.add(&mut self.replica, read, round);
             }
             (Input::Request(caller, StoreRequest::Next(after)), _) => {
@@ -569,9 +577,9 @@ impl StoreReplica {
                         state.on_export(round.now);
                     }
                     let freshness = cursor.freshness(round.partition);
+                    let from = cursor.next_entry(self.replica.log());
                     let kind = ReadKind::Export { cursor, has_state: self.state.is_some() };
-                    let read =
-                        PendingRead { caller, freshness, from: Offset::ZERO, max_bytes: 0, kind };
+                    let read = PendingRead::new(caller, freshness, from, STEP_BYTES, kind);
                     return self.reads.add(&mut self.replica, read, round);
                 }
                 Err(malformed) => BackupResponse::Refused(malformed.into()),

@@ -51,8 +51,8 @@ pub(crate) struct Round {
     pub steady_since: WallTime,
     /// How long a sync takes on this node.
     pub sync_time: Duration,
-    /// How long the previous round has taken, if it was a job that has only read.
-    pub read_time: Duration,
+    /// How many [paced](crate::pacer) jobs wait on this node.
+    pub paced_jobs: usize,
     /// Whether too many entries of the topic wait for the disk.
     pub is_backlogged: bool,
     is_in_job: bool,
@@ -61,14 +61,18 @@ pub(crate) struct Round {
     /// The requests that the replica's state takes over in the same round.
     pub queries: Vec<Query>,
     pub work: Vec<Work>,
+    /// The work that reads the log's files, each with whether it is paced.
+    pub reads: Vec<(Work, bool)>,
     /// Each message, with whether later messages may overtake it.
     pub messages: Vec<(Peer, PeerMessage, bool)>,
     /// The sync that is to run beside the replica.
     pub sync: Option<LogSync>,
     /// Whether work is left that may wait for the disk.
     pub needs_job: bool,
-    /// Whether the round has begun or trimmed a segment, which takes several syncs.
-    pub has_changed_segments: bool,
+    /// Whether the replica is being restored, so that its jobs are paced.
+    pub is_restoring: bool,
+    /// Whether the round has taken a step of a backup.
+    pub has_exported: bool,
     /// Whether the replica has entries that it has not synced yet.
     pub has_unsynced: bool,
     /// When the replica must run again without an input.
@@ -85,16 +89,18 @@ impl Round {
             confirmed: None,
             steady_since: wall,
             sync_time: Duration::ZERO,
-            read_time: Duration::ZERO,
+            paced_jobs: 0,
             is_backlogged: false,
             is_in_job: false,
             responses: Vec::new(),
             queries: Vec::new(),
             work: Vec::new(),
+            reads: Vec::new(),
             messages: Vec::new(),
             sync: None,
             needs_job: false,
-            has_changed_segments: false,
+            is_restoring: false,
+            has_exported: false,
             has_unsynced: false,
             deadline: None,
         }

@@ -12,6 +12,8 @@ use parking_lot::Mutex;
 use quorate_types::MonoTime;
 
 use crate::hosted::HostedReplicas;
+use crate::log::SegmentRead;
+use crate::messages::memory_of;
 use crate::replica::StoreReplica;
 use crate::watermarks::ScrubPosition;
 
@@ -52,7 +54,18 @@ pub(crate) struct FinishedStep {
 impl ScrubStep {
     pub(crate) fn run(self) -> FinishedStep {
         let mut position = self.position;
-        let bytes = self.replica.lock().scrub(&mut position, STEP_BYTES);
+        let plan = self.replica.lock().plan_scrub(position, STEP_BYTES);
+        let entries =
+            plan.inspect(SegmentRead::drop_cache).map(|plan| plan.run()).unwrap_or_default();
+
+        // Only the ends of a segment, the checkpoint and damage need the replica's lock.
+        let bytes = match (entries.last(), memory_of(&entries)) {
+            (Some(last), bytes @ STEP_BYTES..) => {
+                position.from = last.end;
+                bytes
+            }
+            _ => self.replica.lock().scrub(&mut position, STEP_BYTES),
+        };
         FinishedStep { position, bytes: bytes as u64 }
     }
 }

@@ -1,4 +1,5 @@
-//! Work that runs beside a replica and under no lock, because it calls the user's code.
+//! Work that runs beside a replica and under no lock, because it calls the user's code or reads
+//! for a client.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -57,13 +58,23 @@ impl<T: Send + 'static> Task<T> {
         round: &mut Round,
         work: impl FnOnce(&Progress) -> T + Send + 'static,
     ) -> Task<T> {
+        let (task, work) = Task::new(round.now, work);
+        round.work.push(work);
+        task
+    }
+
+    /// Also returns the work, for the caller to queue.
+    pub(crate) fn new(
+        now: MonoTime,
+        work: impl FnOnce(&Progress) -> T + Send + 'static,
+    ) -> (Task<T>, Work) {
         let shared = Arc::new((Progress::default(), Mutex::new(None)));
         let of_work = shared.clone();
-        round.work.push(Work(Box::new(move || {
+        let work = Work(Box::new(move || {
             let result = work(&of_work.0);
             *of_work.1.lock() = Some(result);
-        })));
-        Task { shared, seen: (0, round.now) }
+        }));
+        (Task { shared, seen: (0, now) }, work)
     }
 
     pub(crate) fn take_result(&mut self) -> Option<T> {

@@ -11,7 +11,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 use quorate_broker::__private::store::ReplicaAccess;
-use quorate_broker::replicas::{LogPosition, PartitionReplica, ReplicaLog};
+use quorate_broker::replicas::{LogEntry, LogPosition, PartitionReplica, ReplicaLog};
 use quorate_metadata::PartitionId;
 use quorate_types::Offset;
 
@@ -19,11 +19,11 @@ use super::records::Record;
 use crate::backup_messages::{BackupRefusal, BackupResponse, NextStep};
 use crate::codec::{GetField, Malformed, PutField};
 use crate::log::{Bookmark, CheckpointFile, SegmentLog};
+use crate::reads::read_committed;
 use crate::receipt::Receipt;
 use crate::requests::{Freshness, StoreError, Token};
 
-/// The partition's writes wait while a step reads.
-const STEP_BYTES: usize = 1 << 20;
+pub(crate) const STEP_BYTES: usize = 1 << 20;
 
 /// Rule 4.
 const MAX_ATTEMPTS: u8 = 20;
@@ -86,11 +86,17 @@ impl Cursor {
         self.bookmark.is_some()
     }
 
-    /// Takes one step, in a job.
+    /// Where the next step will probably read the log. It is the end while a checkpoint is copied.
+    pub(crate) fn next_entry(&self, log: &SegmentLog) -> Offset {
+        if self.is_in_checkpoint() { Offset(i64::MAX) } else { self.next.max(log.start().offset) }
+    }
+
+    /// Takes one step, in a job. A task has `loaded` the [next entries](Self::next_entry).
     pub(crate) fn export(
         mut self,
         replica: &mut Replica,
         has_state: bool,
+        loaded: Vec<LogEntry>,
     ) -> Result<BackupResponse, BackupRefusal> {
         let mut records = Vec::new();
         let is_overtaken = match self.bookmark {
@@ -101,7 +107,8 @@ impl Cursor {
             self.begin(replica, has_state, &mut records)?;
         }
 
-        let is_complete = self.bookmark.is_none() && self.read_entries(replica, &mut records)?;
+        let is_complete =
+            self.bookmark.is_none() && self.read_entries(replica, loaded, &mut records)?;
         let cursor = if is_complete { Bytes::new() } else { self.encode() };
         Ok(BackupResponse::Exported { records: records.into(), cursor })
     }
@@ -172,6 +179,7 @@ impl Cursor {
     fn read_entries(
         &mut self,
         replica: &mut Replica,
+        loaded: Vec<LogEntry>,
         records: &mut Vec<u8>,
     ) -> Result<bool, BackupRefusal> {
         let (start, end) = (replica.log().start().offset, self.end.offset);
@@ -188,7 +196,7 @@ impl Cursor {
             (self.start, self.next) = (start, start);
         }
         if self.next < end {
-            let entries = replica.read_to_high_watermark(self.next, STEP_BYTES);
+            let entries = read_committed(replica, loaded, self.next, STEP_BYTES);
             let entries = entries.map_err(|_| unreadable(self.next))?.into_iter();
             let data = Vec::from_iter(
                 entries.take_while(|entry| entry.end <= end).map(|entry| entry.data),

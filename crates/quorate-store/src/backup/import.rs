@@ -9,7 +9,6 @@
 //!    nothing about an import is stored.
 
 use std::io::{self, Write};
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use quorate_broker::__private::store::{ReplicaAccess, StoreLink};
@@ -26,9 +25,6 @@ use crate::receipt::Receipt;
 use crate::requests::{StoreError, StoreResponse};
 use crate::round::Round;
 use crate::writers::Writers;
-
-/// The next part waits for the disk once the syncs beside the import are this far behind.
-const MAX_UNSYNCED_BYTES: u64 = 8 << 20;
 
 /// No state runs during an import, so no other draft exists.
 const DRAFT_NUMBER: u64 = 0;
@@ -205,9 +201,6 @@ impl Import {
             let (batch, rest) = new.split_at(log.count_in_one_window(new));
             replica.append_restored(batch).map_err(failed)?;
             new = rest;
-        }
-        if replica.log().sizes().unsynced.load(Ordering::Relaxed) > MAX_UNSYNCED_BYTES {
-            replica.call_log(SegmentLog::sync).map_err(failed)?;
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ mod file;
 mod import;
 mod records;
 
-pub(crate) use self::export::Cursor;
+pub(crate) use self::export::{Cursor, STEP_BYTES};
 pub use self::file::{
     BackupContents, BackupHeader, BackupPart, TopicBackupReader, TopicBackupWriter,
 };

@@ -223,7 +223,7 @@ impl SegmentLog {
             let segment = self.segments.containing(from);
             let mut entries = Vec::new();
             self.files.drop_cache(LogFile::Segment(segment.number));
-            let mut result = self.read_segment(segment, from, max_bytes - bytes, &mut entries);
+            let mut result = self.read_segment(from, max_bytes - bytes, &mut entries);
             if from == segment.start.offset {
                 result = result.and_then(|()| self.read_history_before(segment).map(drop));
             }

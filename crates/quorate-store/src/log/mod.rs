@@ -23,6 +23,7 @@ mod journal;
 mod kept;
 mod losses;
 mod mending;
+mod read;
 mod records;
 mod recovery;
 mod removal;
@@ -52,7 +53,9 @@ pub(crate) use self::files::{LogFile, LogFiles, NO_PARTITION, parse_stray};
 use self::holes::Holes;
 pub(crate) use self::journal::{Appended, Journal, JournalFile, parse_journal_name};
 pub(crate) use self::mending::Supply;
-use self::records::{ENTRY_OVERHEAD, INDEX_INTERVAL, RecordReader, SegmentIndex};
+use self::read::Place;
+pub(crate) use self::read::SegmentRead;
+use self::records::ENTRY_OVERHEAD;
 use self::recovery::Rest;
 pub(crate) use self::removal::Proof;
 use self::scan::{Scan, Segment};
@@ -61,7 +64,7 @@ use self::sync::UnsyncedFile;
 pub(crate) use self::sync::{FinishedSync, LogSync};
 pub(crate) use self::trimming::SegmentLimits;
 use crate::history::LogHistory;
-use crate::io_errors::{Refusal, catch_damage, fails_directory, lacks_descriptor};
+use crate::io_errors::{Refusal, fails_directory, lacks_descriptor};
 use crate::requests::{MAX_ENTRY_BYTES, StoreError};
 use crate::watermarks::{MAX_EPOCHS, WatermarkSlot};
 use crate::writers::time_of_write;
@@ -125,7 +128,7 @@ pub struct SegmentLog {
     closed_end: Option<Offset>,
 
     /// The offsets and positions at which the last reads have ended. A follower continues there.
-    read_ends: Cell<[Option<(Offset, u64)>; 4]>,
+    read_ends: Cell<[Option<Place>; 4]>,
     /// The history that the next reset begins with, if it fits.
     next_history: Option<LogHistory>,
 }
@@ -219,7 +222,11 @@ impl SegmentLog {
 
     /// Whether a read from this offset needs no file.
     pub(crate) fn has_in_memory(&self, from: Offset) -> bool {
-        from >= self.recent.front().map_or(self.end(), |first| first.offset)
+        from >= self.first_in_memory()
+    }
+
+    fn first_in_memory(&self) -> Offset {
+        self.recent.front().map_or(self.end(), |first| first.offset)
     }
 
     /// Rule 6.
@@ -412,84 +419,6 @@ impl SegmentLog {
             .into_iter()
             .try_for_each(|it| self.files.delete_or_keep(LogFile::Segment(it), proof))
     }
-
-    /// An entry of `segment` at or before `offset`, and its position.
-    fn locate(&self, segment: Segment, offset: Offset) -> io::Result<(Offset, u64)> {
-        if let Some(end) = self.read_ends.get().into_iter().flatten().find(|end| end.0 == offset) {
-            return Ok(end);
-        }
-
-        let search = |index: &SegmentIndex| {
-            let count = index.partition_point(|(indexed, _)| *indexed <= offset);
-            index[..count].last().copied()
-        };
-        let found = if segment.number == self.segments.tail.number {
-            search(&self.segments.tail.index)
-        } else {
-            let next = segment.number + 1;
-            match catch_damage(self.files.read(next, |reader| reader.read_header()))? {
-                Ok(header) => search(&header.previous_index),
-                // Other replicas may need these entries before this log can mend that header.
-                Err(damage) => {
-                    self.holes.note(segment.number, damage);
-                    Some((segment.start.offset, Scan::new(&self.files, segment.number)?.bytes))
-                }
-            }
-        };
-        let name = LogFile::Segment(segment.number);
-        found.ok_or_else(|| self.files.damage(name, format!("its index lacks offset {offset}")))
-    }
-
-    /// Adds the entries to `entries`, also those before an error.
-    fn read_segment(
-        &self,
-        segment: Segment,
-        from: Offset,
-        max_bytes: usize,
-        entries: &mut Vec<LogEntry>,
-    ) -> io::Result<()> {
-        let (mut offset, position) = self.locate(segment, from)?;
-        let name = LogFile::Segment(segment.number);
-        let file = self.files.open(name, OpenMode::Read)?;
-
-        let mut reader =
-            RecordReader::new(file, segment.bytes, self.files.checksum_seed(segment.number));
-        reader.unsynced = self.unsynced.clone().filter(|file| file.number == segment.number);
-        reader.seek(position);
-        let skipped_bytes = if offset < from { INDEX_INTERVAL as usize } else { 0 };
-        reader.chunk_bytes = max_bytes.saturating_add(skipped_bytes).max(reader.chunk_bytes);
-
-        let mut bytes = 0;
-        let is_in_file = |offset| !self.has_in_memory(offset);
-        while entries.is_empty() || (bytes < max_bytes && !reader.is_at_end() && is_in_file(offset))
-        {
-            let end = LogPosition { offset, ..segment.start };
-            let entry = reader.read_entry(end).map_err(|error| self.files.error(name, error))?;
-            offset = entry.end;
-            if entry.offset >= from {
-                bytes += ENTRY_OVERHEAD + entry.data.len();
-                entries.push(entry);
-            }
-
-            // Only the rest of the last entry is missing from now on.
-            reader.chunk_bytes = 4096;
-        }
-
-        // The next entry after a finished segment has a position in another file.
-        if segment.number == self.segments.tail.number || !reader.is_at_end() {
-            self.remember_read_end(offset, reader.position);
-        }
-        Ok(())
-    }
-
-    fn remember_read_end(&self, offset: Offset, position: u64) {
-        let mut ends = self.read_ends.get();
-        if !ends.contains(&Some((offset, position))) {
-            ends.rotate_right(1);
-            ends[0] = Some((offset, position));
-            self.read_ends.set(ends);
-        }
-    }
 }
 
 impl ReplicaLog for SegmentLog {
@@ -524,7 +453,7 @@ impl ReplicaLog for SegmentLog {
 
         let segment = self.segments.containing(from);
         let mut entries = Vec::new();
-        let result = self.read_segment(segment, from, max_bytes, &mut entries);
+        let result = self.read_segment(from, max_bytes, &mut entries);
         match self.note_result(result).map_err(|error| self.holes.note(segment.number, error)) {
             Err(error) if entries.is_empty() => Err(error),
             _ => Ok(entries),

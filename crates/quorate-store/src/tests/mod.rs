@@ -2,6 +2,7 @@
 
 mod backups;
 mod damage;
+mod file_reads;
 mod formats;
 mod journal;
 mod log;

@@ -7,13 +7,13 @@ fn read_any() -> StoreRequest {
 }
 
 impl Cluster {
-    fn run_jobs(&mut self, id: i32, jobs: impl IntoIterator<Item = StoreJob>) {
+    pub(super) fn run_jobs(&mut self, id: i32, jobs: impl IntoIterator<Item = StoreJob>) {
         let now = self.now;
         jobs.into_iter().for_each(|job| self.node(id).core.on_job_done(now, job.run()));
     }
 
     /// Drives a node once, and returns the jobs that it begins, without running them.
-    fn take_jobs(&mut self, id: i32) -> Vec<StoreJob> {
+    pub(super) fn take_jobs(&mut self, id: i32) -> Vec<StoreJob> {
         let now = self.now;
         self.node(id).core.drive(now, WallTime(0));
         let mut jobs = Vec::new();
@@ -45,7 +45,10 @@ fn requests_time_out_while_their_replica_is_in_a_job_that_hangs() {
     let mut cluster = Cluster::new(&[A]);
     cluster.commit(A, id(1, 1), "x");
     let read = cluster.send(A, read_any());
-    let hung = cluster.take_jobs(A);
+
+    // A round that finds the replica locked becomes a job.
+    let replica = cluster.node(A).storage.replicas().get(partition()).unwrap();
+    let hung = replica.try_lock().map(|_locked| cluster.take_jobs(A)).unwrap();
     let write = cluster.write(A, id(1, 2), "y");
 
     cluster.advance(9900);
@@ -72,13 +75,13 @@ fn dropped_requests_cost_no_job_and_waiting_reads_let_a_write_pass() {
     assert!(cluster.take_jobs(A).is_empty());
 
     let reads = Vec::from_iter((0..1000).map(|_| cluster.send(A, read_any())));
-    let mut jobs = cluster.take_jobs(A);
-    let write = cluster.send(A, StoreRequest::Write(id(1, 3), "z".into()));
-    while cluster.is_waiting(write) {
-        cluster.run_jobs(A, jobs);
-        jobs = cluster.take_jobs(A);
-    }
-    assert!(reads.iter().filter(|read| !cluster.is_waiting(**read)).count() <= 16);
+    let hung = cluster.take_jobs(A);
+    cluster.commit(A, id(1, 3), "z");
+    assert!(reads.iter().all(|read| cluster.is_waiting(*read)));
+
+    cluster.run_jobs(A, hung);
+    cluster.settle();
+    assert!(reads.iter().all(|read| cluster.data(*read)[0] == "x"));
 }
 
 #[test]

@@ -21,9 +21,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::connections::{Connection, Connections};
 
-/// No job waits for a thread, which a job that hangs may hold. Beside the jobs of the logs and of
-/// the states, there are the scrub, the flushes of the watermarks, and the lookups of addresses.
-const MAX_JOB_THREADS: usize = 3 * MAX_JOBS + 64;
+/// No job waits for a thread, which a job that hangs may hold. Beside the five queues of jobs,
+/// there are the scrub, the flushes of the watermarks, and the lookups of addresses.
+const MAX_JOB_THREADS: usize = 5 * MAX_JOBS + 64;
 
 const MAX_EVENTS_PER_ROUND: usize = 1024;
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
@@ -273,8 +273,13 @@ impl EventLoop {
                 let user_runtime = self.user_runtime.clone();
                 tokio::task::spawn_blocking(move || {
                     let _context = user_runtime.enter();
+                    let clock = connections.broker.clock();
+                    let began = clock.mono();
                     match catch_panic(|| job.run()) {
-                        Ok(result) => drop(connections.events.send(Event::JobDone(result))),
+                        Ok(mut result) => {
+                            result.run_time = Some(clock.mono().since(began));
+                            let _ = connections.events.send(Event::JobDone(result));
+                        }
                         Err(panic) => connections.broker.abort(format!("its store has {panic}")),
                     }
                 });

@@ -3,14 +3,10 @@
 //! Ordinary clients have Read and Write on a topic, and must not download or replace a whole state.
 //! So with TLS, a command needs its operation both on the topic and on [`BACKUP_RESOURCE`]. The
 //! check is repeated for each request.
-//!
-//! While the node has clients, each step is followed by a pause, so that they keep most of the
-//! disk and the processors.
 
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_metadata::authorizer::{AuthorizerConfig, ClientAuthorizer, Principal};
@@ -20,8 +16,8 @@ use quorate_store::{
     BackupHello, BackupRefusal, BackupRequest, BackupResponse, MAX_MESSAGE_BYTES, NextStep,
     StoreError, StoreRequest, StoreResponse,
 };
-use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
 
 use crate::store::Store;
 
@@ -33,19 +29,12 @@ const MAX_CONNECTIONS: usize = 64;
 /// A command whose pipe has stalled for so long connects again.
 const MAX_IDLE_TIME: Duration = Duration::from_mins(1);
 
-/// The pause is so many times the step. Its limit lets a backup outrun the writers.
-const PAUSE_FACTOR: u32 = 3;
-const MAX_PAUSE: Duration = Duration::from_millis(30);
-
 pub(in crate::store) struct BackupServer {
     store: Store,
     /// `None` without TLS.
     authorizer: Option<AuthorizerConfig>,
     has_states: bool,
     connections: Arc<Semaphore>,
-    request_count: AtomicU64,
-    /// The pauses of all connections add up.
-    pause: Mutex<()>,
 }
 
 impl BackupServer {
@@ -59,8 +48,6 @@ impl BackupServer {
             authorizer,
             has_states,
             connections: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
-            request_count: AtomicU64::new(0),
-            pause: Mutex::new(()),
         }
     }
 
@@ -134,23 +121,7 @@ impl BackupServer {
         bytes: usize,
         request: BackupRequest,
     ) -> BackupResponse {
-        let of_clients = || {
-            self.store
-                .request_count
-                .load(Ordering::Relaxed)
-                .wrapping_sub(self.request_count.load(Ordering::Relaxed))
-        };
-        let (before, began, is_step) =
-            (of_clients(), Instant::now(), request != BackupRequest::Describe);
-        self.request_count.fetch_add(1, Ordering::Relaxed);
-        let result = self.store.call(partition, bytes, StoreRequest::Backup(request)).await;
-
-        if is_step && of_clients() != before {
-            let pause = (PAUSE_FACTOR * began.elapsed()).min(MAX_PAUSE);
-            let _turn = self.pause.lock().await;
-            sleep(pause).await;
-        }
-        match result {
+        match self.store.call(partition, bytes, StoreRequest::Backup(request)).await {
             Ok(StoreResponse::Backup(response)) => response,
             Ok(other) => unreachable!("a step of a backup has ended with {other:?}"),
             Err(error) => BackupResponse::Refused(error.into()),
