@@ -64,6 +64,10 @@ pub(crate) fn is_in_future(time: WallTime, now: WallTime) -> bool {
     time.0 > now.0.saturating_add(MAX_CLOCK_LEAD_MS)
 }
 
+fn is_idle(since: WallTime, now: WallTime) -> bool {
+    now.0.saturating_sub(since.0) >= MIN_IDLE_MS
+}
+
 fn put_write(bytes: &mut Vec<u8>, id: WriteId, appended_at: WallTime) {
     bytes.put_slice(id.writer.as_bytes());
     bytes.put_u64(id.sequence);
@@ -75,26 +79,42 @@ fn get_write(bytes: &mut impl Buf, offset: Offset) -> Result<LastWrite, Malforme
     let writer = bytes.get_uuid()?;
     let id =
         WriteId { writer, sequence: bytes.try_get_u64()?, time: WallTime(bytes.try_get_i64()?) };
-    Ok(LastWrite { id, appended_at: WallTime(bytes.try_get_i64()?), offset })
+    let appended_at = WallTime(bytes.try_get_i64()?);
+    Ok(LastWrite { id, appended_at, offset, indexed_at: appended_at })
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy)]
 struct LastWrite {
     id: WriteId,
     appended_at: WallTime,
     offset: Offset,
+    /// The writer's time in `by_age`.
+    indexed_at: WallTime,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Writers {
     last_writes: BTreeMap<Uuid, LastWrite>,
-    /// A writer that a leader with a fast clock has stamped comes last, and holds up no other.
+    /// Has each writer with a time that is at most its stamp. The time is raised only when the
+    /// writer seems idle, so a busy writer costs nothing here. A writer that a leader with a fast
+    /// clock has stamped comes last, and holds up no other.
     by_age: BTreeSet<(WallTime, Uuid)>,
     /// The latest time in the id of a forgotten writer.
     forgotten_until: Option<WallTime>,
     /// The offset and the stamp of the log's last write, whose writer is never forgotten.
     last_write: Option<(Offset, WallTime)>,
 }
+
+impl PartialEq for Writers {
+    fn eq(&self, other: &Writers) -> bool {
+        let (mut own, mut others) = (Vec::new(), Vec::new());
+        self.encode(&mut own);
+        other.encode(&mut others);
+        own == others
+    }
+}
+
+impl Eq for Writers {}
 
 impl Writers {
     /// Returns the offset of the write with this id, or `None` if a leader may append it at `now`.
@@ -116,7 +136,7 @@ impl Writers {
             Some(last) if id.sequence < last.id.sequence => return Err(StoreError::IdSuperseded),
             Some(_) => {}
             None if Some(id.time) <= forgotten_until => return Err(StoreError::IdTooOld),
-            None if self.last_writes.len() >= MAX_WRITERS && self.oldest_idle(now).is_none() => {
+            None if self.last_writes.len() >= MAX_WRITERS && !self.has_idle_writer(now) => {
                 return Err(StoreError::Overloaded);
             }
             None => {}
@@ -160,29 +180,42 @@ impl Writers {
         self.insert(write);
 
         while self.last_writes.len() > MIN_WRITERS
-            && let Some(oldest) = self.oldest_idle(write.appended_at)
+            && let Some(&(time, writer)) = self.by_age.first()
+            && is_idle(time, write.appended_at)
         {
-            self.last_writes.remove(&oldest.id.writer);
             self.by_age.pop_first();
-            self.forgotten_until = self.forgotten_until.max(Some(oldest.id.time));
+            let mut oldest = self.last_writes.remove(&writer).expect("the index has only writers");
+            if oldest.appended_at == time {
+                self.forgotten_until = self.forgotten_until.max(Some(oldest.id.time));
+            } else {
+                oldest.indexed_at = oldest.appended_at;
+                self.by_age.insert((oldest.indexed_at, writer));
+                self.last_writes.insert(writer, oldest);
+            }
         }
     }
 
     fn insert(&mut self, write: LastWrite) {
         let writer = write.id.writer;
-        let last = self.last_writes.entry(writer).or_insert(write);
-        self.by_age.remove(&(last.appended_at, writer));
-        self.by_age.insert((write.appended_at, writer));
+        let last = self.last_writes.entry(writer).or_insert_with(|| {
+            self.by_age.insert((write.appended_at, writer));
+            write
+        });
+        let indexed_at = last.indexed_at.min(write.appended_at);
+        if indexed_at < last.indexed_at {
+            self.by_age.remove(&(last.indexed_at, writer));
+            self.by_age.insert((indexed_at, writer));
+        }
 
         // Rule 3 must cover all ids of the writer, even if its clock has jumped back.
         let id = WriteId { time: write.id.time.max(last.id.time), ..write.id };
-        *last = LastWrite { id, ..write };
+        *last = LastWrite { id, indexed_at, ..write };
         self.last_write = self.last_write.max(Some((write.offset, write.appended_at)));
     }
 
-    fn oldest_idle(&self, now: WallTime) -> Option<LastWrite> {
-        let (appended_at, writer) = self.by_age.first()?;
-        (now.0.saturating_sub(appended_at.0) >= MIN_IDLE_MS).then(|| self.last_writes[writer])
+    fn has_idle_writer(&self, now: WallTime) -> bool {
+        let mut candidates = self.by_age.iter().take_while(|(time, _)| is_idle(*time, now));
+        candidates.any(|(_, writer)| is_idle(self.last_writes[writer].appended_at, now))
     }
 
     pub(crate) fn encode(&self, bytes: &mut Vec<u8>) {
