@@ -164,8 +164,9 @@ impl FrameWriter {
     /// # Errors
     /// If the connection breaks.
     pub async fn write(&mut self, frame: &[u8]) -> io::Result<()> {
-        self.0.write_i32(frame.len().try_into().map_err(io::Error::other)?).await?;
-        self.0.write_all(frame).await
+        // A frame that bypasses the buffer must not wake the peer for its length alone.
+        let length = i32::try_from(frame.len()).map_err(io::Error::other)?.to_be_bytes();
+        self.0.write_all_buf(&mut bytes::Buf::chain(&length[..], frame)).await
     }
 
     /// Sends the buffered frames.
