@@ -9,7 +9,7 @@ use std::{io, thread};
 
 use quorate_metadata::PartitionId;
 use quorate_store::{
-    HostedReplicas, MAX_JOBS, Peer, PeerMessage, StoreCaller, StoreError, StoreJobResult,
+    HostedReplicas, MAX_JOBS, Peer, PeerMessage, StoreCaller, StoreError, StoreJob, StoreJobResult,
     StoreNode, StoreOutput, StoreRequest, StoreResponse,
 };
 use quorate_types::{MonoTime, NodeId, catch_panic};
@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::connections::{Connection, Connections};
+use super::job_pool::JobPool;
 
 /// No job waits for a thread, which a job that hangs may hold. Beside the five queues of jobs,
 /// there are the scrub, the flushes of the watermarks, and the lookups of addresses.
@@ -112,9 +113,9 @@ struct EventLoop {
     /// The last error of each leader to which no connection is open.
     errors: BTreeMap<NodeId, String>,
     waiters: BTreeMap<u64, Waiter>,
-    /// The runtime that has started the node. The user's code runs in its context, because a task
-    /// on the store's own runtime would share one thread with the commits of all topics.
-    user_runtime: Handle,
+    pool: JobPool,
+    /// The jobs of states that the current round has begun.
+    state_jobs: Vec<StoreJob>,
 }
 
 impl EventLoop {
@@ -126,12 +127,13 @@ impl EventLoop {
         EventLoop {
             node: StoreNode::new(replicas.clone()),
             replicas,
+            pool: JobPool { connections: connections.clone(), user_runtime },
             connections,
             open: BTreeMap::new(),
             leaders: BTreeSet::new(),
             errors: BTreeMap::new(),
             waiters: BTreeMap::new(),
-            user_runtime,
+            state_jobs: Vec::new(),
         }
     }
 
@@ -171,12 +173,13 @@ impl EventLoop {
             let now = clock.now();
             {
                 // A refused read is dropped here, with the user's values in it.
-                let _context = self.user_runtime.enter();
+                let _context = self.pool.user_runtime.enter();
                 self.node.drive(now.mono, now.wall);
             }
             while let Some(output) = self.node.poll() {
                 self.execute(output);
             }
+            self.pool.run_together(std::mem::take(&mut self.state_jobs));
 
             // The connections share this thread, and must send before the next round.
             if !inbox.is_empty() {
@@ -268,22 +271,8 @@ impl EventLoop {
                 (None, _) => {}
             },
             StoreOutput::Connect(peer) => self.connect(peer, Duration::ZERO),
-            StoreOutput::Run(job) => {
-                let connections = self.connections.clone();
-                let user_runtime = self.user_runtime.clone();
-                tokio::task::spawn_blocking(move || {
-                    let _context = user_runtime.enter();
-                    let clock = connections.broker.clock();
-                    let began = clock.mono();
-                    match catch_panic(|| job.run()) {
-                        Ok(mut result) => {
-                            result.run_time = Some(clock.mono().since(began));
-                            let _ = connections.events.send(Event::JobDone(result));
-                        }
-                        Err(panic) => connections.broker.abort(format!("its store has {panic}")),
-                    }
-                });
-            }
+            StoreOutput::Run(job) if job.is_of_state() => self.state_jobs.push(job),
+            StoreOutput::Run(job) => self.pool.run(job),
         }
     }
 

@@ -54,6 +54,7 @@
 mod backup;
 mod connections;
 mod event_loop;
+mod job_pool;
 #[cfg(feature = "http")]
 mod metrics;
 mod scratch;
