@@ -1,8 +1,8 @@
 //! The writes and the fetches of one leader epoch.
 //!
 //! One batch is uncommitted at a time. The writes that arrive meanwhile form the next batch, and
-//! share one sync on each replica (group commit). They lose no time by that, because a follower
-//! fetches again only after its sync.
+//! share one sync on each replica (group commit). Overlapping batches would need another protocol,
+//! and gain less than a third with hundreds of writers. A batch [lingers](crate::linger) instead.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -19,6 +19,7 @@ use quorate_metadata::__private::store_settings::RestoreMark;
 use quorate_types::{ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, WallTime};
 
 use crate::callers::StoreCaller;
+use crate::linger::Linger;
 use crate::log::SegmentLog;
 use crate::messages::{Body, Fetch, Peer, memory_of};
 use crate::receipt::Receipt;
@@ -67,6 +68,7 @@ pub(crate) struct Leader {
     epoch: LeaderEpoch,
     epoch_start: Offset,
     queued: VecDeque<PendingWrite>,
+    linger: Linger,
     /// The writes that are in the log, and wait for their commit.
     appended: Vec<(StoreCaller, Token)>,
     fetches: BTreeMap<NodeId, Fetch>,
@@ -105,6 +107,7 @@ impl Leader {
             wakes: Wakes::new(log_end),
             isr,
             queued: VecDeque::new(),
+            linger: Linger::default(),
             appended: Vec::new(),
             fetches: BTreeMap::new(),
             receipt: None,
@@ -132,7 +135,11 @@ impl Leader {
         match refusal {
             _ if !self.needs_append(log, &write, round) => {}
             Some(error) => round.fail(&write.caller, error),
-            None => self.queued.push_back(write),
+            None => {
+                self.linger
+                    .on_write(round.now, log.history().writers.last_offset_of(write.id.writer));
+                self.queued.push_back(write);
+            }
         }
     }
 
@@ -217,6 +224,7 @@ impl Leader {
             }
             self.queued.drain(..).for_each(|write| round.fail(&write.caller, error.clone()));
         }
+        self.linger.on_high_watermark(round.now, self.isr.high_watermark(), self.queued.len());
         self.append_batch(replica, round);
 
         // An empty entry would take the offset of an imported one.
@@ -297,15 +305,20 @@ impl Leader {
         if has_batch || round.is_backlogged || round.now < self.next_batch {
             return;
         }
+        round.exact_deadline = self.linger.waits_until(round.now);
+        if round.exact_deadline.is_some() {
+            return;
+        }
         if replica.log().is_segment_full(Some(round.wall)) && !round.is_in_job() {
             return round.request_job();
         }
 
-        let batch = self.take_batch(replica.log(), round);
+        let (start, batch) = (replica.log().end(), self.take_batch(replica.log(), round));
         let entries = batch.iter().map(|write| encode_write(write.id, round.wall, &write.data));
         match replica.append_all(entries) {
             Ok(entries) => {
                 assert_eq!(entries.len(), batch.len(), "each write has one entry");
+                self.linger.on_appended(round.now, start..replica.log().end());
                 for (write, entry) in batch.into_iter().zip(entries) {
                     if write.id.writer == WAKE_WRITER {
                         self.wakes.on_appended(round.now, entry.end);

@@ -21,6 +21,7 @@
 //! | `replica` | gives one partition its role, its syncs and its watermark |
 //! | `retention` | removes the entries that are due |
 //! | `leader`, `follower`, `reads` | serve the writes, fetches and reads of that partition |
+//! | `linger` | lets a batch wait for the writers of the last one |
 //! | `file_reads` | loads the entries of those reads, without the replica's lock |
 //! | `backup` | exports the partition for a backup, and imports one |
 //! | `state` | applies the entries to the user's state, and writes and copies its checkpoints |
@@ -123,6 +124,7 @@ mod hosted;
 mod io_errors;
 mod jobs;
 mod leader;
+mod linger;
 mod log;
 mod mender;
 mod messages;

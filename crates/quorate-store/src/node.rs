@@ -540,7 +540,7 @@ impl StoreNode {
     }
 
     fn finish_round(&mut self, round: Round) {
-        let Round { partition, needs_job, is_restoring, deadline, .. } = round;
+        let Round { partition, needs_job, is_restoring, deadline, exact_deadline, .. } = round;
         let has_inputs = self.slots.get(&partition).is_some_and(|slot| !slot.inputs.is_empty());
         if !needs_job && !round.has_unsynced && !has_inputs {
             self.end_turn(partition);
@@ -553,6 +553,7 @@ impl StoreNode {
         // Timers that are due together share one wakeup.
         let step = POLL_INTERVAL.as_micros() as u64;
         let timer = deadline.map(|at| MonoTime(at.0.next_multiple_of(step)));
+        let timer = timer.into_iter().chain(exact_deadline).min();
         let slot = self.slots.entry(partition).or_default();
         slot.needs_job = needs_job;
         slot.is_restoring = is_restoring;

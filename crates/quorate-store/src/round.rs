@@ -77,6 +77,8 @@ pub(crate) struct Round {
     pub has_unsynced: bool,
     /// When the replica must run again without an input.
     pub deadline: Option<MonoTime>,
+    /// The same, but not rounded to share a wakeup.
+    pub exact_deadline: Option<MonoTime>,
 }
 
 impl Round {
@@ -103,6 +105,7 @@ impl Round {
             has_exported: false,
             has_unsynced: false,
             deadline: None,
+            exact_deadline: None,
         }
     }
 

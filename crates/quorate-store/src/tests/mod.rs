@@ -5,6 +5,7 @@ mod damage;
 mod file_reads;
 mod formats;
 mod journal;
+mod linger;
 mod log;
 mod receipts;
 mod retention;
