@@ -51,22 +51,23 @@ def time_copy(files: Sequence[pathlib.Path], target: pathlib.Path) -> float:
 
 
 def time_nats_backups(parent: pathlib.Path, megabytes: int, rounds: int) -> list[float]:
-    """Fills one stream with messages of 10 KB. Returns the seconds of each `nats stream backup`, with a final sync."""
+    """Fills one stream with random messages of 10 KB. Returns the seconds of each `nats stream backup` with a sync."""
     command, target = install_nats_command(), parent / "nats-backup"
-    with jetstream(parent) as peer:
+    with jetstream(parent, "-random", "-bytes=10000") as peer:
         nats = [command, "--no-context", "--server", peer.address]
-        payload = parent / "payload"
-        payload.write_bytes(os.urandom(10_000))
-        stream = ["--create", "--stream=backup", "--storage=file", "--replicas=3", "--maxbytes=4GB", "--no-progress"]
-        run(
-            *nats, "bench", "js", "pub", "async", "backup", *stream, f"--payload={payload}", f"--msgs={megabytes * 100}"
-        )
+        messages = 0.0
+        while messages < megabytes * 100:
+            messages += 0.1 * peer.load(64, 1, 0.1)["per_second"]
 
         seconds = []
         for _ in range(rounds):
-            elapsed = measure(*nats, "stream", "backup", "--no-progress", "backup", target)[0]
+            elapsed = measure(*nats, "stream", "backup", "--no-progress", "partition0", target)[0]
             began = time.monotonic()
             run("sync", *target.iterdir())
-            seconds.append(elapsed + time.monotonic() - began)
+            elapsed += time.monotonic() - began
+
+            # The stream is a little larger than it should be.
+            size = sum(path.stat().st_size for path in target.iterdir())
+            seconds.append(elapsed * megabytes * 1e6 / size)
             shutil.rmtree(target)
         return seconds

@@ -9,7 +9,7 @@ import struct
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -77,7 +77,8 @@ class Sickness:
 
 
 class StoreCluster:
-    """A controller and nodes. The nodes can have faults, states, counted syncs, mutual TLS, or a limit of open files."""
+    """A controller and nodes. The nodes can have faults, states, counted syncs, mutual TLS, a limit of open files,
+    or proxies between them."""
 
     def __init__(
         self,
@@ -90,6 +91,7 @@ class StoreCluster:
         max_open_files: int | None = None,
         can_be_sick: bool = False,
         state_bytes: int | None = None,
+        links: Mapping[str, str] | None = None,
     ) -> None:
         self.home = pathlib.Path(tempfile.mkdtemp(dir=parent))
         self.context = TestContext.for_benchmark(None, "quorate", binary.parent, self.home)
@@ -126,7 +128,8 @@ class StoreCluster:
         for node_id, address in zip(node_ids, self.addresses):
             own = with_faults(node_id) if can_be_sick else environment
             peers = f"127.0.0.1:{self.peer_ports[node_id]}"
-            words = ["node", node_id, self.home / f"node-{node_id}", address, peers, *tls]
+            peers, listen = list(links.items())[len(self.nodes)] if links else (peers, peers)
+            words = ["node", node_id, self.home / f"node-{node_id}", address, peers, f"--listen={listen}", *tls]
             if state_bytes is not None:
                 words.append(f"--state-bytes={state_bytes}")
             self.nodes.append(self._server(f"node-{node_id}", [*limit, *self.command, *words], own))

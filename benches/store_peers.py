@@ -1,15 +1,16 @@
 """The peers of `benches/store` that are written in Go: dragonboat, and NATS JetStream."""
 
+import itertools
 import pathlib
 import shutil
 import tempfile
 import urllib.request
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
 from harness import procs
-from store_clusters import BENCHES, TIMEOUT_SECONDS, free_address, run
+from store_clusters import BENCHES, TIMEOUT_SECONDS, Results, free_address, run
 
 
 @dataclass(frozen=True)
@@ -20,12 +21,11 @@ class Peer:
     # Where a client of the peer's own protocol connects.
     address: str = ""
 
-    def load(self, writers: int, partitions: int, seconds: float) -> float:
-        """Returns the writes a second."""
-        url = f"http://{self.control}/?writers={writers}&partitions={partitions}&seconds={seconds}"
+    def load(self, writers: int, partitions: int, seconds: float, rate: float = 0) -> Results:
+        url = f"http://{self.control}/?writers={writers}&partitions={partitions}&seconds={seconds}&rate={rate}"
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         with opener.open(url, timeout=TIMEOUT_SECONDS) as response:
-            return float(response.read())
+            return dict(zip(("per_second", "p99_ms"), map(float, response.read().split())))
 
 
 def build(package: str, name: str) -> pathlib.Path:
@@ -54,24 +54,34 @@ def processes(home: pathlib.Path, commands: Sequence[Sequence[object]]) -> Itera
 
 
 @contextmanager
-def dragonboat(parent: pathlib.Path, flags: Sequence[str]) -> Iterator[Peer]:
+def delayed_links(parent: pathlib.Path) -> Iterator[dict[str, str]]:
+    """Yields three addresses of a proxy with a round trip of 2 ms, each with the address to which it forwards."""
+    links = {free_address(): free_address() for _ in range(3)}
+    command = [build(".", "log_peers"), "delay", *itertools.chain(*links.items())]
+    with processes(pathlib.Path(tempfile.mkdtemp(dir=parent)), [command]):
+        yield links
+
+
+@contextmanager
+def dragonboat(parent: pathlib.Path, flags: Sequence[str], links: Mapping[str, str] | None = None) -> Iterator[Peer]:
     """The writers run in the process of node 1, which leads all groups."""
     home, program = pathlib.Path(tempfile.mkdtemp(dir=parent)), build(".", "log_peers")
     addresses, controls = ([free_address() for _ in range(3)] for _ in range(2))
+    links = links or dict(zip(addresses, addresses))
     commands = [
-        [program, f"-control={control}", *flags, "dragonboat", node, home / str(node), *addresses]
-        for node, control in enumerate(controls, 1)
+        [program, f"-control={control}", f"-listen={listen}", *flags, "dragonboat", node, home / str(node), *links]
+        for node, (control, listen) in enumerate(zip(controls, links.values()), 1)
     ]
     with processes(home, commands):
         yield Peer(controls[0])
 
 
 @contextmanager
-def jetstream(parent: pathlib.Path) -> Iterator[Peer]:
+def jetstream(parent: pathlib.Path, *flags: str) -> Iterator[Peer]:
     home, server = pathlib.Path(tempfile.mkdtemp(dir=parent)), build("github.com/nats-io/nats-server/v2", "nats-server")
     addresses, routes = ([free_address() for _ in range(3)] for _ in range(2))
     control = free_address()
-    commands: list[Sequence[object]] = [[build(".", "log_peers"), f"-control={control}", "jetstream", addresses[0]]]
+    commands: list[Sequence[object]] = [[build(".", "log_peers"), f"-control={control}", *flags, "jetstream", addresses[0]]]
     for node, (address, route) in enumerate(zip(addresses, routes), 1):
         settings = home / f"{node}.conf"
         settings.write_text(

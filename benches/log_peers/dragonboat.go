@@ -16,6 +16,7 @@ import (
 
 var (
 	oneShard = flag.Bool("one-shard", false, "dragonboat: one log and one worker serve all groups")
+	listen   = flag.String("listen", "", "dragonboat: where the node listens, if a proxy has its address")
 	usesTan  = flag.Bool("tan", false, "dragonboat: the logs are in Tan instead of Pebble")
 )
 
@@ -54,7 +55,7 @@ func startDragonboat(arguments []string) writeFunc {
 		expert.LogDBFactory = tan.Factory
 	}
 	host := must(dragonboat.NewNodeHost(config.NodeHostConfig{
-		NodeHostDir: arguments[1], RaftAddress: members[id], RTTMillisecond: 200, Expert: expert,
+		NodeHostDir: arguments[1], RaftAddress: members[id], ListenAddress: *listen, RTTMillisecond: 200, Expert: expert,
 	}))
 
 	create := func(uint64, uint64) statemachine.IStateMachine { return noState{} }

@@ -16,7 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 
 use crate::connection::Connection;
-use crate::protocol::{Operation, Request, Response};
+use crate::protocol::{InsideLoad, Operation, Request, Response};
 
 /// The load ends at the first of its limits, or at SIGTERM.
 #[derive(clap::Args)]
@@ -44,8 +44,14 @@ pub struct Options {
     /// Measures the time from each write's response until a consumer at this address has the entry
     #[arg(long, conflicts_with = "read")]
     consumer: Option<String>,
+    /// Makes each client a consumer that reads a partition from its beginning
+    #[arg(long, conflicts_with_all = ["read", "consumer"])]
+    catch_up: bool,
+    /// Limits the writes a second of all writers together
+    #[arg(long, requires = "inside")]
+    rate: Option<f64>,
     /// Runs the writers in the process of the node that leads all partitions, and prints only the
-    /// rate
+    /// rate and the 99th percentile
     #[arg(long, requires = "seconds", conflicts_with_all = ["read", "consumer", "requests"])]
     inside: bool,
 }
@@ -58,6 +64,8 @@ struct Load {
     partitions: Vec<(String, u64)>,
     data: Bytes,
     consumer: Option<String>,
+    catches_up: bool,
+    consumed_bytes: AtomicU64,
     max_requests: u64,
     started_requests: AtomicU64,
     attempts: AtomicU64,
@@ -68,22 +76,25 @@ pub async fn run(controller: &str, options: Options) -> anyhow::Result<()> {
     let load = Arc::new(Load::connect(controller, &options).await?);
     if let Some(seconds) = options.seconds.filter(|_| options.inside) {
         println!("READY");
-        let numbers =
-            [options.clients as u32, load.partitions.len() as u32, (seconds * 1e3) as u32];
+        let inside = InsideLoad {
+            writers: options.clients as u32,
+            partitions: load.partitions.len() as u32,
+            millis: (seconds * 1e3) as u32,
+            interval_micros: options.rate.map_or(0.0, |rate| 1e6 * options.clients as f64 / rate)
+                as u32,
+        };
         let started = Instant::now();
-        let Response::Written(count, _) =
-            load.call(0, Operation::WriteInside(numbers, load.data.clone())).await?
-        else {
+        let response = load.call(0, Operation::WriteInside(inside, load.data.clone())).await?;
+        let Response::Measured { writes, p99_micros } = response else {
             bail!("the response has no count");
         };
-        let (per_second, retries) = (
-            count.0 as f64 / started.elapsed().as_secs_f64(),
-            load.attempts.load(Ordering::Relaxed) - 1,
-        );
-        println!(
-            "{}",
-            serde_json::json!({ "requests": count.0, "retries": retries, "per_second": per_second })
-        );
+        let results = serde_json::json!({
+            "requests": writes,
+            "retries": load.attempts.load(Ordering::Relaxed) - 1,
+            "per_second": writes as f64 / started.elapsed().as_secs_f64(),
+            "p99_ms": p99_micros as f64 / 1e3,
+        });
+        println!("{results}");
         return Ok(());
     }
 
@@ -104,7 +115,7 @@ pub async fn run(controller: &str, options: Options) -> anyhow::Result<()> {
 
     let started = Instant::now();
     let mut clients: JoinSet<_> =
-        (0..options.clients).map(|_| load.clone().run_client(read_offset)).collect();
+        (0..options.clients).map(|client| load.clone().run_client(client, read_offset)).collect();
     let mut latencies = Vec::new();
     while let Some(result) = clients.join_next().await {
         latencies.push(result??);
@@ -117,6 +128,7 @@ pub async fn run(controller: &str, options: Options) -> anyhow::Result<()> {
         "requests": stats.count(),
         "retries": load.attempts.load(Ordering::Relaxed) - stats.count() as u64,
         "per_second": stats.count() as f64 / elapsed.as_secs_f64(),
+        "consumed_mb_per_second": load.consumed_bytes.load(Ordering::Relaxed) as f64 / 1e6 / elapsed.as_secs_f64(),
         "median_ms": millis(0.5),
         "p99_ms": millis(0.99),
         "max_ms": millis(1.0),
@@ -145,6 +157,8 @@ impl Load {
             partitions,
             data: (0..options.bytes).map(|index| index as u8).collect(),
             consumer: options.consumer.clone(),
+            catches_up: options.catch_up,
+            consumed_bytes: AtomicU64::new(0),
             max_requests: options.requests.unwrap_or(u64::MAX),
             started_requests: AtomicU64::new(0),
             attempts: AtomicU64::new(0),
@@ -155,10 +169,11 @@ impl Load {
     /// Returns the latency of each request.
     async fn run_client(
         self: Arc<Self>,
+        client: usize,
         read_offset: Option<Offset>,
     ) -> anyhow::Result<Vec<Duration>> {
         let mut ids = WriteIds::new();
-        let mut latencies = Vec::new();
+        let (mut latencies, mut token) = (Vec::new(), None);
         loop {
             let number = self.started_requests.fetch_add(1, Ordering::Relaxed);
             if number >= self.max_requests || self.is_stopping.load(Ordering::Relaxed) {
@@ -168,6 +183,8 @@ impl Load {
             let mut sent = Instant::now();
             if let Some(offset) = read_offset {
                 self.read(offset).await?;
+            } else if self.catches_up {
+                token = self.catch_up(client % self.partitions.len(), token).await?;
             } else if let Some(address) = &self.consumer {
                 sent = self.consume(address, &mut ids).await?;
             } else {
@@ -194,7 +211,7 @@ impl Load {
         let (offset, epoch) = self.write(0, ids).await?;
         self.attempts.fetch_sub(1, Ordering::Relaxed);
         let partition = self.routes.owner(&self.partitions[0].0, 0).await?.partition();
-        let operation = Operation::Next(Token { partition, offset, epoch });
+        let operation = Operation::Next(Some(Token { partition, offset, epoch }));
 
         let write = async {
             // The pause varies, so that the writes fall between a node's timers in every way.
@@ -205,10 +222,23 @@ impl Load {
         let next = connection.call(Request { partition, operation });
         let (acknowledged_at, response) = tokio::try_join!(write, next)?;
         ensure!(
-            matches!(response, Response::Entry(data) if data == self.data),
+            matches!(response, Response::Entries(.., data) if data == [self.data.clone()]),
             "no entry has come"
         );
         Ok(acknowledged_at)
+    }
+
+    /// Returns the token of the last entry that the consumer has.
+    async fn catch_up(&self, index: usize, after: Option<Token>) -> anyhow::Result<Option<Token>> {
+        let Response::Entries(offset, epoch, data) =
+            self.call(index, Operation::Next(after)).await?
+        else {
+            return Ok(after);
+        };
+        self.consumed_bytes.fetch_add(data[0].len() as u64, Ordering::Relaxed);
+        let (topic, index) = &self.partitions[index];
+        let partition = self.routes.owner(topic, *index as i32).await?.partition();
+        Ok(Some(Token { partition, offset, epoch }))
     }
 
     async fn read(&self, offset: Offset) -> anyhow::Result<()> {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -12,14 +12,14 @@ use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
 use quorate::store::{
     Entry, Freshness, States, Store, StoreConfig, StoreError, Token, WriteId, WriteIds,
 };
-use quorate::types::{LeaderEpoch, Offset};
 use quorate::{BrokerSpec, ClientSecurity, NodeId};
+use quorate_benches::duration_stats::DurationStats;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::protocol::{Operation, Request, Response, receive_frames, send_frames};
+use crate::protocol::{InsideLoad, Operation, Request, Response, receive_frames, send_frames};
 use crate::state::{self, LastCommands};
 
 /// The subject of the certificate that all nodes share.
@@ -33,6 +33,9 @@ pub struct Options {
     address: String,
     /// The address for the other nodes
     peers: String,
+    /// Where the node listens for them, if a proxy has that address
+    #[arg(long)]
+    listen: Option<String>,
     /// For mutual TLS between the nodes: a PEM file with a key and a certificate for CN=node
     #[arg(long, requires = "authority")]
     key: Option<PathBuf>,
@@ -61,7 +64,10 @@ pub async fn run(controller: &str, options: Options) -> anyhow::Result<()> {
     }
 
     let listener = TcpListener::bind(&options.address).await?;
-    let config = StoreConfig::new(&options.peers)?;
+    let mut config = StoreConfig::new(&options.peers)?;
+    if let Some(address) = &options.listen {
+        config = config.with_listen_address(address)?;
+    }
     let (store, broker) = if let Some(bytes) = options.state_bytes {
         state::MAX_BYTES.get_or_init(|| bytes);
         States::start(spec, config)
@@ -115,35 +121,42 @@ impl Node {
         }
     }
 
-    /// The node must lead all partitions of the topic. Returns the number of writes.
+    /// The node must lead all partitions of the topic.
     async fn write_inside(
         &self,
         first: PartitionId,
-        [writers, partitions, millis]: [u32; 3],
+        load: InsideLoad,
         data: Bytes,
-    ) -> Result<i64, StoreError> {
-        let end = Instant::now() + Duration::from_millis(millis.into());
-        let count = Arc::new(AtomicI64::new(0));
-        let write = async move |node: Node, count: Arc<AtomicI64>, data: Bytes| {
-            let mut ids = WriteIds::new();
-            while Instant::now() < end {
-                let index = count.fetch_add(1, Ordering::Relaxed) % i64::from(partitions);
-                node.write(
-                    PartitionId::new(first.topic, index as i32),
-                    ids.next_id(),
-                    data.clone(),
-                )
-                .await?;
-            }
-            Ok(())
-        };
-
-        let tasks = (0..writers).map(|_| {
+    ) -> Result<Response, StoreError> {
+        let began = Instant::now();
+        let end = began + Duration::from_millis(load.millis.into());
+        let interval = Duration::from_micros(load.interval_micros.into());
+        let count = Arc::new(AtomicU32::new(0));
+        let tasks = (0..load.writers).map(|number| {
             let (node, count, data) = (self.clone(), count.clone(), data.clone());
-            async move { write(node, count, data).await }
+            async move {
+                let (mut ids, mut latencies) = (WriteIds::new(), Vec::new());
+                let (mut now, mut due) = (began, began + interval * number / load.writers);
+                while now < end {
+                    if now < due {
+                        tokio::time::sleep_until(due.into()).await;
+                    }
+                    let sent = Instant::now();
+                    let index = count.fetch_add(1, Ordering::Relaxed) % load.partitions;
+                    let partition = PartitionId::new(first.topic, index as i32);
+                    node.write(partition, ids.next_id(), data.clone()).await?;
+                    (now, due) = (Instant::now(), due + interval);
+                    latencies.push(now - sent);
+                }
+                Ok(latencies)
+            }
         });
-        JoinSet::from_iter(tasks).join_all().await.into_iter().collect::<Result<(), _>>()?;
-        Ok(count.load(Ordering::Relaxed))
+
+        let results = JoinSet::from_iter(tasks).join_all().await;
+        let latencies = results.into_iter().collect::<Result<Vec<_>, StoreError>>()?;
+        let stats = DurationStats::of(latencies.concat());
+        let p99_micros = stats.quantile(0.99).as_micros() as u64;
+        Ok(Response::Measured { writes: stats.count() as u64, p99_micros })
     }
 }
 
@@ -152,26 +165,27 @@ async fn handle(node: &Node, Request { partition, operation }: Request) -> Respo
     let last = |mut entries: Vec<Entry>| {
         Response::Entry(entries.pop().map(|entry| entry.data).unwrap_or_default())
     };
+    let all = |entries: Vec<Entry>| match entries.last().map(|entry| entry.token) {
+        Some(Token { offset, epoch, .. }) => {
+            Response::Entries(offset, epoch, entries.into_iter().map(|entry| entry.data).collect())
+        }
+        None => Response::Entry(Bytes::new()),
+    };
     let result: Result<_, StoreError> = match (node, operation) {
         (_, Operation::Write(id, data)) => node.write(partition, id, data).await.map(written),
-        (_, Operation::WriteInside(numbers, data)) => {
-            let count = node.write_inside(partition, numbers, data).await;
-            count.map(|count| Response::Written(Offset(count), LeaderEpoch(0)))
-        }
+        (_, Operation::WriteInside(load, data)) => node.write_inside(partition, load, data).await,
 
         (Node::Plain(store), Operation::Read(offset)) => {
             store.entries(partition, Freshness::Latest, offset, 1).await.map(last)
         }
-        (Node::Plain(store), Operation::Next(token)) => {
-            store.next(partition, Some(token)).await.map(last)
-        }
+        (Node::Plain(store), Operation::Next(token)) => store.next(partition, token).await.map(all),
 
         (Node::WithStates(states), Operation::Read(_)) => {
             let read = states.read(partition, Freshness::Latest, LastCommands::last);
             read.await.map(|(_, command)| Response::Entry(command))
         }
         (Node::WithStates(states), Operation::Next(token)) => {
-            states.next(partition, Some(token)).await.map(last)
+            states.next(partition, token).await.map(all)
         }
     };
     result.unwrap_or_else(|error| Response::Failed {

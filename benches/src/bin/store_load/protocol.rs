@@ -32,17 +32,34 @@ pub enum Operation {
     Write(WriteId, Bytes),
     /// Reads one entry with `Freshness::Latest`.
     Read(Offset),
-    /// Waits for the entry after a token.
-    Next(Token),
-    /// Lets so many writers in the node's process write to so many partitions, for so many
-    /// milliseconds. The response has the number of writes as its offset.
-    WriteInside([u32; 3], Bytes),
+    /// Waits for the entries after a token, or for the first ones.
+    Next(Option<Token>),
+    WriteInside(InsideLoad, Bytes),
+}
+
+/// Writers in the node's own process.
+#[derive(Clone, Copy)]
+pub struct InsideLoad {
+    pub writers: u32,
+    pub partitions: u32,
+    pub millis: u32,
+    /// The least time between the beginnings of two writes of one writer.
+    pub interval_micros: u32,
 }
 
 pub enum Response {
     Written(Offset, LeaderEpoch),
     Entry(Bytes),
-    Failed { is_retriable: bool, reason: String },
+    /// The last entry's offset and epoch, and the data of all entries.
+    Entries(Offset, LeaderEpoch, Vec<Bytes>),
+    Measured {
+        writes: u64,
+        p99_micros: u64,
+    },
+    Failed {
+        is_retriable: bool,
+        reason: String,
+    },
 }
 
 impl Message for Request {
@@ -61,12 +78,14 @@ impl Message for Request {
                 buffer.put_u8(1);
                 buffer.put_i64(offset.0);
             }
-            Operation::WriteInside(numbers, data) => {
+            Operation::WriteInside(load, data) => {
                 buffer.put_u8(3);
-                numbers.iter().for_each(|number| buffer.put_u32(*number));
+                let numbers = [load.writers, load.partitions, load.millis, load.interval_micros];
+                numbers.into_iter().for_each(|number| buffer.put_u32(number));
                 buffer.put_slice(data);
             }
-            Operation::Next(token) => {
+            Operation::Next(None) => buffer.put_u8(4),
+            Operation::Next(Some(token)) => {
                 buffer.put_u8(2);
                 buffer.put_i64(token.offset.0);
                 buffer.put_i32(token.epoch.0);
@@ -84,10 +103,18 @@ impl Message for Request {
                 Operation::Write(WriteId { writer, sequence, time }, bytes)
             }
             1 => Operation::Read(Offset(bytes.get_i64())),
-            3 => Operation::WriteInside([(); 3].map(|()| bytes.get_u32()), bytes),
+            3 => {
+                let [writers, partitions, millis, interval_micros] =
+                    [(); 4].map(|()| bytes.get_u32());
+                Operation::WriteInside(
+                    InsideLoad { writers, partitions, millis, interval_micros },
+                    bytes,
+                )
+            }
+            4 => Operation::Next(None),
             _ => {
                 let (offset, epoch) = (Offset(bytes.get_i64()), LeaderEpoch(bytes.get_i32()));
-                Operation::Next(Token { partition, offset, epoch })
+                Operation::Next(Some(Token { partition, offset, epoch }))
             }
         };
         Request { partition, operation }
@@ -106,6 +133,17 @@ impl Message for Response {
                 buffer.put_u8(1);
                 buffer.put_slice(data);
             }
+            Response::Entries(offset, epoch, entries) => {
+                buffer.put_u8(3);
+                buffer.put_i64(offset.0);
+                buffer.put_i32(epoch.0);
+                entries.iter().for_each(|data| buffer.put_slice(data));
+            }
+            Response::Measured { writes, p99_micros } => {
+                buffer.put_u8(4);
+                buffer.put_u64(*writes);
+                buffer.put_u64(*p99_micros);
+            }
             Response::Failed { is_retriable, reason } => {
                 buffer.put_u8(2);
                 buffer.put_u8(u8::from(*is_retriable));
@@ -118,6 +156,12 @@ impl Message for Response {
         match bytes.get_u8() {
             0 => Response::Written(Offset(bytes.get_i64()), LeaderEpoch(bytes.get_i32())),
             1 => Response::Entry(bytes),
+            3 => Response::Entries(
+                Offset(bytes.get_i64()),
+                LeaderEpoch(bytes.get_i32()),
+                vec![bytes],
+            ),
+            4 => Response::Measured { writes: bytes.get_u64(), p99_micros: bytes.get_u64() },
             _ => {
                 let is_retriable = bytes.get_u8() == 1;
                 Response::Failed { is_retriable, reason: String::from_utf8_lossy(&bytes).into() }
