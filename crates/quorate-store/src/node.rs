@@ -279,18 +279,17 @@ impl StoreNode {
                 assert!(slot.is_in_job, "{partition} has run in two jobs at once");
                 slot.is_in_job = false;
                 if round.has_exported {
-                    self.pacer.charge(run_time);
+                    self.pacer.charge(run_time, true);
                 }
                 self.finish_round(*round);
                 partition
             }
-            JobResult::Read(partition) if !result.is_paced => {
-                self.schedule(partition);
-                return self.read_jobs.on_done(partition.topic);
-            }
             JobResult::Read(partition) => {
                 self.schedule(partition);
-                partition
+                if !result.is_paced {
+                    return self.read_jobs.on_done(partition.topic);
+                }
+                return self.pacer.on_done(partition.topic, run_time, true);
             }
             JobResult::Flush(directory) => {
                 self.flushing.remove(&directory);
@@ -312,7 +311,7 @@ impl StoreNode {
         };
 
         if result.is_paced {
-            self.pacer.on_done(partition.topic, run_time);
+            self.pacer.on_done(partition.topic, run_time, false);
         } else {
             self.jobs.on_done(partition.topic);
         }

@@ -16,8 +16,10 @@ use quorate_types::{MonoTime, TopicId};
 
 use crate::jobs::{Job, JobQueue};
 
-/// A job is only a part of the cost, because its bytes also cross the network.
-const PAUSE_FACTOR: u32 = 8;
+/// A read is only a part of its cost, because its bytes then cross the network. The job of a
+/// restore has its sync, which is most of the cost.
+const READ_FACTOR: u32 = 12;
+const RESTORE_FACTOR: u32 = 3;
 
 /// One job that has hung must not stop the others for long.
 const MAX_PAUSE: Duration = Duration::from_millis(200);
@@ -34,8 +36,8 @@ const MAX_JOBS_PER_TOPIC: usize = 8;
 pub(crate) struct Pacer {
     jobs: JobQueue,
     waiting: usize,
-    /// The time of the work that has ended since the last start.
-    used: Option<Duration>,
+    /// The pause that the work since the last start calls for.
+    earned: Option<Duration>,
     pause: Duration,
     writes_until: MonoTime,
     last_start: MonoTime,
@@ -47,7 +49,7 @@ impl Pacer {
         Pacer {
             jobs: JobQueue::new(MAX_JOBS_PER_TOPIC),
             waiting: 0,
-            used: None,
+            earned: None,
             pause: Duration::ZERO,
             writes_until: MonoTime::ZERO,
             last_start: MonoTime::ZERO,
@@ -68,14 +70,15 @@ impl Pacer {
         self.writes_until = now + WRITE_TIME;
     }
 
-    pub(crate) fn on_done(&mut self, topic: TopicId, duration: Duration) {
+    pub(crate) fn on_done(&mut self, topic: TopicId, duration: Duration, is_read: bool) {
         self.jobs.on_done(topic);
-        self.charge(duration);
+        self.charge(duration, is_read);
     }
 
-    /// Counts work that a paced job has left to an ordinary one.
-    pub(crate) fn charge(&mut self, duration: Duration) {
-        *self.used.get_or_insert_default() += duration;
+    /// Also counts work that a paced job has left to an ordinary one.
+    pub(crate) fn charge(&mut self, duration: Duration, is_read: bool) {
+        let factor = if is_read { READ_FACTOR } else { RESTORE_FACTOR };
+        *self.earned.get_or_insert_default() += factor * duration;
     }
 
     /// The next job that may start.
@@ -86,8 +89,8 @@ impl Pacer {
         let job = self.jobs.pop()?;
         self.waiting -= 1;
 
-        if let Some(used) = self.used.take() {
-            self.pause = (PAUSE_FACTOR * used).min(MAX_PAUSE);
+        if let Some(earned) = self.earned.take() {
+            self.pause = earned.min(MAX_PAUSE);
         }
         if self.last_start < self.writes_until {
             let delay = now.since(self.next_start).min(TIMER_SLACK);
