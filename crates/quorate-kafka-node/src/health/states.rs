@@ -52,7 +52,7 @@ pub(super) fn state_problem(
             FailedState,
             format!(
                 "does not use the checkpoint {id}.checkpoint.*.stray, because its log lacks the entries \
-                 after that one; restore a newer checkpoint or the node's whole directory, and delete that file"
+                 after that one; restore the topic from a backup or the node's whole directory, and delete that file"
             ),
         ),
         StateProblem::TooLarge => (
