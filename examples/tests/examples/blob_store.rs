@@ -28,6 +28,7 @@ use crate::common::{ChildGuard, TIMEOUT, program, signal};
 #[path = "../../blob_store/main.rs"]
 pub(crate) mod store;
 
+mod backups;
 mod damage;
 mod full_disks;
 pub(crate) mod linearizability;
