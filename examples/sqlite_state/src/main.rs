@@ -1,5 +1,5 @@
 //! Replicates SQLite databases with `quorate::store::States`: three nodes in one process store
-//! notes, and go on without their leader. The ledger shows the same API in separate processes.
+//! notes, restore them from a backup, and go on without their leader. The ledger shows the same API in separate processes.
 
 mod notes;
 
@@ -29,7 +29,8 @@ async fn main() -> anyhow::Result<()> {
         brokers.insert(id, broker);
     }
 
-    AdminClient::new(&controllers)?.create_topic(TopicSpec::new("tenants", 4, 3)).await?;
+    let admin = AdminClient::new(&controllers)?;
+    admin.create_topic(TopicSpec::new("tenants", 4, 3)).await?;
 
     let routes = Routes::follow(&controllers).await?;
     let tenant = routes.owner("tenants", 0).await?;
@@ -43,6 +44,12 @@ async fn main() -> anyhow::Result<()> {
         println!("note {}: {text}", str::from_utf8(&reply)?);
     }
 
+    // A backup needs no code in the state.
+    let backup = directory.path().join("tenants.backup");
+    admin.backup_topic("tenants", &backup, drop).await?;
+    admin.restore_topic(&backup, Some("restored"), drop).await?;
+
+    let tenant = routes.owner("restored", 0).await?;
     brokers.remove(&tenant.node).context("the leader is no node")?.shutdown().await?;
     let search = routes.call_partition(tenant.partition(), async |route| {
         let search = |notes: &Notes| notes.search("buy");
