@@ -2,10 +2,10 @@
 //!
 //! 1. Applied bytes of the log are counted.
 //! 2. When an image is published and enough bytes were applied, or the last snapshot is old, a new
-//!    snapshot starts. It waits up to a second for the end of a large change, such as the fencing
-//!    of a broker, which clients wait for and which needs the same processors.
+//!    snapshot starts.
 //! 3. The background thread encodes and writes the snapshot batch by batch, while the image changes
-//!    and the log grows.
+//!    and the log grows. For its first ten seconds, the snapshot pauses during a large change, such
+//!    as the fencing of a broker, which clients wait for and which needs the same processors.
 //! 4. The file is synced and published, and Raft may serve it to followers.
 //! 5. Once a minute old snapshots and the log segments that the remaining snapshots cover are
 //!    deleted.
@@ -33,8 +33,11 @@ const CLEAN_INTERVAL: Duration = Duration::from_secs(60);
 /// state.
 const LARGE_CHANGE_RECORDS: i64 = 1500;
 
-/// How long a due snapshot waits for the end of a large change.
-const MAX_SNAPSHOT_DELAY: Duration = Duration::from_secs(1);
+/// A large change has ended if it has not shown for this long.
+const LARGE_CHANGE_GAP: Duration = Duration::from_millis(100);
+
+/// An older snapshot pauses no more, so that a lasting load cannot let the log grow without limit.
+const MAX_SNAPSHOT_DELAY: Duration = Duration::from_secs(10);
 
 /// The delay before the first retry. It doubles up to [`MAX_RETRY_DELAY`], because an attempt may
 /// fill the disk.
@@ -115,8 +118,10 @@ pub(crate) struct SnapshotScheduler {
     applied_bytes: AppliedBytes,
     /// The snapshot that is being written.
     current_snapshot: Option<OffsetAndEpoch>,
-    /// Since when a snapshot is due and waits for the end of a large change.
-    delayed_since: Option<MonoTime>,
+    /// Its next step, while that waits for the end of a large change.
+    paused_step: Option<SnapshotStep>,
+    large_change_until: MonoTime,
+    pauses_until: MonoTime,
     next_clean_at: MonoTime,
     /// Set until a snapshot succeeds.
     failure: Option<SnapshotFailure>,
@@ -152,7 +157,9 @@ impl SnapshotScheduler {
             ),
             applied_bytes: AppliedBytes::new(end),
             current_snapshot: None,
-            delayed_since: None,
+            paused_step: None,
+            large_change_until: MonoTime::ZERO,
+            pauses_until: MonoTime::ZERO,
             next_clean_at: now + first,
             failure: None,
             clean_error: None,
@@ -180,7 +187,7 @@ impl SnapshotScheduler {
     /// A snapshot has replaced the log.
     pub(crate) fn on_log_reset(&mut self) {
         self.applied_bytes = AppliedBytes::new(Offset::ZERO);
-        self.current_snapshot = None;
+        (self.current_snapshot, self.paused_step) = (None, None);
         self.failure = None;
     }
 
@@ -199,15 +206,11 @@ impl SnapshotScheduler {
         let applied = self.applied_bytes.take_applied_bytes(end);
         self.trigger.add_applied_bytes(applied);
 
-        let is_due = self.trigger.is_snapshot_due(now) || self.is_retry_due(now);
-        if self.current_snapshot.is_some() || !is_due {
-            self.delayed_since = None;
-            return false;
+        if log_end - end >= LARGE_CHANGE_RECORDS {
+            self.large_change_until = now + LARGE_CHANGE_GAP;
         }
-
-        // The delay needs no timer: the later records lead to another call.
-        let since = *self.delayed_since.get_or_insert(now);
-        log_end - end < LARGE_CHANGE_RECORDS || now.since(since) >= MAX_SNAPSHOT_DELAY
+        self.current_snapshot.is_none()
+            && (self.trigger.is_snapshot_due(now) || self.is_retry_due(now))
     }
 
     /// Starts a snapshot with that content. Returns its first step, or the error of the content.
@@ -220,7 +223,7 @@ impl SnapshotScheduler {
         // The schedule restarts even if the content is an error, which would otherwise be repeated
         // with every published state.
         self.trigger.on_snapshot_started(now);
-        self.delayed_since = None;
+        self.pauses_until = now + MAX_SNAPSHOT_DELAY;
         let step = SnapshotStep::Begin(content?);
         self.current_snapshot = Some(id);
         Ok(DiskJob::Snapshot { id, step })
@@ -229,6 +232,7 @@ impl SnapshotScheduler {
     /// A step has finished. Returns the next step, if any, or the error that ended the snapshot.
     pub(crate) fn on_snapshot_step_done(
         &mut self,
+        now: MonoTime,
         id: OffsetAndEpoch,
         result: Result<SnapshotProgress, DiskJobError>,
     ) -> Result<Option<DiskJob>, DiskJobError> {
@@ -250,7 +254,21 @@ impl SnapshotScheduler {
                 return ended.map(|_| None);
             }
         };
-        Ok(Some(DiskJob::Snapshot { id, step }))
+        self.paused_step = Some(step);
+        Ok(self.take_due_step(now))
+    }
+
+    /// The next step of the snapshot, unless it is running or must wait.
+    pub(crate) fn take_due_step(&mut self, now: MonoTime) -> Option<DiskJob> {
+        let is_due = self.pause_end() <= now;
+        Some(DiskJob::Snapshot {
+            id: self.current_snapshot?,
+            step: self.paused_step.take_if(|_| is_due)?,
+        })
+    }
+
+    fn pause_end(&self) -> MonoTime {
+        self.large_change_until.min(self.pauses_until)
     }
 
     /// A snapshot has ended with an error. A retry would not change an error of its content.
@@ -285,9 +303,10 @@ impl SnapshotScheduler {
         Some(DiskJob::Clean { retention: self.config.retention.clone(), now: now.wall })
     }
 
-    /// When [`take_due_cleanup`](Self::take_due_cleanup) is due.
+    /// When [`take_due_cleanup`](Self::take_due_cleanup) or a paused step is due.
     pub(crate) fn deadline(&self) -> MonoTime {
-        self.next_clean_at
+        let step = self.paused_step.as_ref().map(|_| self.pause_end());
+        step.map_or(self.next_clean_at, |at| at.min(self.next_clean_at))
     }
 }
 
@@ -385,14 +404,14 @@ mod tests {
             !snapshots.on_state_published(MonoTime(2), Offset(9), Offset(9)),
             "one is being written"
         );
-        let failed = snapshots.on_snapshot_step_done(SNAPSHOT_ID, Err(disk_full()));
+        let failed = snapshots.on_snapshot_step_done(MonoTime(9), SNAPSHOT_ID, Err(disk_full()));
         assert_eq!(failed.unwrap_err().to_string(), "no space left");
         assert!(
             snapshots.on_state_published(MonoTime(3), Offset(9), Offset(9)),
             "because of the new batch"
         );
         begin_snapshot(&mut snapshots);
-        snapshots.on_snapshot_step_done(SNAPSHOT_ID, Err(disk_full())).unwrap_err();
+        snapshots.on_snapshot_step_done(MonoTime(9), SNAPSHOT_ID, Err(disk_full())).unwrap_err();
         assert!(
             !snapshots.on_state_published(MonoTime(4), Offset(9), Offset(9)),
             "nothing was appended since"
@@ -400,23 +419,22 @@ mod tests {
     }
 
     #[test]
-    fn a_due_snapshot_waits_for_the_end_of_a_large_change_but_not_for_ever() {
+    fn a_snapshot_pauses_during_a_large_change_but_not_for_ever() {
         let at = |millis| MonoTime::ZERO + Duration::from_millis(millis);
         let mut snapshots = new_scheduler();
-        let mut end = Offset::ZERO;
-        let mut publish = |snapshots: &mut SnapshotScheduler, millis, later_records: i64| {
-            end += 2000;
-            snapshots.on_batch_appended(end, 100);
-            snapshots.on_state_published(at(millis), end, end + later_records)
+        begin_snapshot(&mut snapshots);
+        let mut is_paused = |millis, later_records: i64| {
+            snapshots.on_state_published(at(millis), Offset(5), Offset(5 + later_records));
+            let written = Ok(SnapshotProgress::Written);
+            let next = snapshots.on_snapshot_step_done(at(millis), SNAPSHOT_ID, written).unwrap();
+            assert!(next.is_some() || snapshots.take_due_step(snapshots.deadline()).is_some());
+            next.is_none()
         };
 
-        assert!(!publish(&mut snapshots, 0, 2000));
-        assert!(publish(&mut snapshots, 1, 0));
-        begin_snapshot(&mut snapshots);
-        snapshots.on_snapshot_step_done(SNAPSHOT_ID, Ok(SnapshotProgress::Obsolete)).unwrap();
-
-        let is_due = [5000, 5999, 6000].map(|millis| publish(&mut snapshots, millis, 2000));
-        assert_eq!(is_due, [false, false, true]);
+        assert!(!is_paused(1, 10));
+        assert!(is_paused(2, 2000) && is_paused(50, 10));
+        assert!(!is_paused(200, 10));
+        assert!(is_paused(9000, 2000) && !is_paused(10_001, 2000));
     }
 
     #[test]
@@ -424,7 +442,11 @@ mod tests {
         let mut snapshots = new_scheduler();
         begin_snapshot(&mut snapshots);
         snapshots.on_log_reset();
-        let next = snapshots.on_snapshot_step_done(SNAPSHOT_ID, Ok(SnapshotProgress::Written));
+        let next = snapshots.on_snapshot_step_done(
+            MonoTime(9),
+            SNAPSHOT_ID,
+            Ok(SnapshotProgress::Written),
+        );
         assert!(matches!(next, Ok(None)));
     }
 

@@ -289,7 +289,7 @@ impl Quorum {
 
     /// Handles expired timers.
     pub fn tick(&mut self, now: Now) {
-        self.clean_snapshots(now);
+        self.start_due_snapshot_jobs(now);
         self.divergence_checker().continue_startup(now);
         self.peers.ping_other_followers(&self.local, now.mono);
         self.peers.pool.tick(now.mono);

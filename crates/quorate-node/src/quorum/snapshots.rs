@@ -84,14 +84,15 @@ impl Quorum {
             self.outbox.report(QuorumEvent::SnapshotWritten(id));
         }
 
-        let next = self.snapshot_scheduler.on_snapshot_step_done(id, result);
+        let next = self.snapshot_scheduler.on_snapshot_step_done(now.mono, id, result);
         self.continue_snapshot(now, next);
     }
 
-    /// Starts the cleanup of old snapshots if it is due.
-    pub(super) fn clean_snapshots(&mut self, now: Now) {
-        let job = self.snapshot_scheduler.take_due_cleanup(now);
-        self.outbox.outputs.extend(job.map(NodeOutput::Disk));
+    /// Continues a paused snapshot, and starts the cleanup of old ones, if that is due.
+    pub(super) fn start_due_snapshot_jobs(&mut self, now: Now) {
+        let scheduler = &mut self.snapshot_scheduler;
+        let jobs = [scheduler.take_due_step(now.mono), scheduler.take_due_cleanup(now)];
+        self.outbox.outputs.extend(jobs.into_iter().flatten().map(NodeOutput::Disk));
     }
 
     /// The cleanup of old snapshots has finished.
