@@ -106,6 +106,7 @@ impl Queue {
             }))
         });
         self.task = Some(task);
-        round.reads.push((work, is_paced));
+        let bytes = self.running.iter().map(|read| read.max_bytes.min(share)).sum();
+        round.reads.push((work, bytes, is_paced));
     }
 }

@@ -53,7 +53,8 @@ pub(crate) enum Job {
     Probe(Vec<Arc<Watermarks>>),
     Scrub(ScrubStep),
     State(PartitionId, Work),
-    Read(PartitionId, Work),
+    /// With the most bytes that it is to read.
+    Read(PartitionId, Work, usize),
 }
 
 /// The result of a [`StoreJob`].
@@ -82,7 +83,7 @@ pub(crate) enum JobResult {
 impl Job {
     pub(crate) fn partition(&self) -> Option<PartitionId> {
         match self {
-            Job::Sync(partition, _) | Job::State(partition, _) | Job::Read(partition, _) => {
+            Job::Sync(partition, _) | Job::State(partition, _) | Job::Read(partition, ..) => {
                 Some(*partition)
             }
             Job::Round(_, _, round) => Some(round.partition),
@@ -145,7 +146,7 @@ impl StoreJob {
                 work();
                 JobResult::State(partition)
             }
-            Job::Read(partition, Work(work)) => {
+            Job::Read(partition, Work(work), _) => {
                 work();
                 JobResult::Read(partition)
             }

@@ -592,8 +592,8 @@ impl StoreNode {
         for (to, message, is_copy) in round.messages {
             self.send(to, message, is_copy);
         }
-        if round.sync.is_some() && !round.is_restoring {
-            self.pacer.on_write(self.now);
+        if let Some(sync) = round.sync.as_ref().filter(|_| !round.is_restoring) {
+            self.pacer.on_write(self.now, sync.unwritten_bytes());
         }
         if let Some(sync) =
             round.sync.and_then(|sync| self.syncs.add(self.now, round.partition, sync))
@@ -603,8 +603,8 @@ impl StoreNode {
         for work in round.work {
             self.state_jobs.push(round.partition.topic, Job::State(round.partition, work), 0);
         }
-        for (work, is_paced) in round.reads {
-            let job = Job::Read(round.partition, work);
+        for (work, bytes, is_paced) in round.reads {
+            let job = Job::Read(round.partition, work, bytes);
             if is_paced {
                 self.pacer.push(round.partition.topic, job);
             } else {

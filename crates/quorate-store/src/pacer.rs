@@ -7,6 +7,8 @@
 //!    taken. So the share is the same on any machine.
 //! 2. **Without a write since the last start, there is no pause.** A rare write costs only one.
 //! 3. **No job waits for the end of another topic's job,** which may hang.
+//! 4. **Reads may skip the pause for twice the bytes of the writes.** A consumer or a backup could
+//!    otherwise never overtake fast writers.
 //!
 //! The copies that repair a partition are not paced, because they must overtake its writers.
 
@@ -30,6 +32,10 @@ const WRITE_TIME: Duration = Duration::from_millis(5);
 /// Timers are late by about this much, which the next pauses make up for.
 const TIMER_SLACK: Duration = Duration::from_millis(2);
 
+/// Rule 4. A read skips its pause once the writes have earned this much.
+const MIN_CREDIT_BYTES: usize = 1 << 20;
+const MAX_CREDIT_BYTES: usize = 16 << 20;
+
 const MAX_JOBS_PER_TOPIC: usize = 8;
 
 #[derive(Debug)]
@@ -39,6 +45,8 @@ pub(crate) struct Pacer {
     /// The pause that the work since the last start calls for.
     earned: Option<Duration>,
     pause: Duration,
+    /// The bytes of rule 4, unless the last job was a restore's.
+    credit: Option<usize>,
     writes_until: MonoTime,
     last_start: MonoTime,
     next_start: MonoTime,
@@ -51,6 +59,7 @@ impl Pacer {
             waiting: 0,
             earned: None,
             pause: Duration::ZERO,
+            credit: None,
             writes_until: MonoTime::ZERO,
             last_start: MonoTime::ZERO,
             next_start: MonoTime::ZERO,
@@ -66,8 +75,9 @@ impl Pacer {
         self.waiting
     }
 
-    pub(crate) fn on_write(&mut self, now: MonoTime) {
+    pub(crate) fn on_write(&mut self, now: MonoTime, bytes: usize) {
         self.writes_until = now + WRITE_TIME;
+        self.credit = self.credit.map(|credit| (credit + 2 * bytes).min(MAX_CREDIT_BYTES));
     }
 
     pub(crate) fn on_done(&mut self, topic: TopicId, duration: Duration, is_read: bool) {
@@ -83,11 +93,15 @@ impl Pacer {
 
     /// The next job that may start.
     pub(crate) fn pop(&mut self, now: MonoTime) -> Option<Job> {
-        if now < self.next_start {
+        if now < self.next_start && self.credit < Some(MIN_CREDIT_BYTES) {
             return None;
         }
         let job = self.jobs.pop()?;
         self.waiting -= 1;
+        self.credit = match job {
+            Job::Read(_, _, bytes) => Some(self.credit.unwrap_or_default().saturating_sub(bytes)),
+            _ => None,
+        };
 
         if let Some(earned) = self.earned.take() {
             self.pause = earned.min(MAX_PAUSE);

@@ -61,8 +61,8 @@ pub(crate) struct Round {
     /// The requests that the replica's state takes over in the same round.
     pub queries: Vec<Query>,
     pub work: Vec<Work>,
-    /// The work that reads the log's files, each with whether it is paced.
-    pub reads: Vec<(Work, bool)>,
+    /// The work that reads the log's files, each with its bytes and whether it is paced.
+    pub reads: Vec<(Work, usize, bool)>,
     /// Each message, with whether later messages may overtake it.
     pub messages: Vec<(Peer, PeerMessage, bool)>,
     /// The sync that is to run beside the replica.

@@ -106,3 +106,28 @@ fn a_read_beside_a_forced_election_returns_neither_lost_nor_uncommitted_entries(
     cluster.settle();
     assert_eq!(cluster.data(read), [""; 0]);
 }
+
+#[test]
+fn a_consumer_overtakes_writers_that_are_faster_than_its_share() {
+    let mut cluster = with_old_entries();
+    let (mut request, mut token) = (cluster.send(A, StoreRequest::Next(None)), None);
+    let mut running = Vec::new();
+    for step in 1..=200 {
+        cluster.now = cluster.now + JOB_TIME;
+        cluster.run_jobs(A, std::mem::take(&mut running));
+        cluster.send(A, StoreRequest::Write(id(2, step), vec![0; 100_000].into()));
+        while let jobs = cluster.take_jobs(A)
+            && !jobs.is_empty()
+        {
+            let (paced, others): (Vec<_>, _) = jobs.into_iter().partition(|job| job.is_paced);
+            running.extend(paced);
+            cluster.run_jobs(A, others);
+        }
+
+        if let Some(Ok(StoreResponse::Entries(entries))) = cluster.responses.remove(&request) {
+            token = entries.last().map(|entry| entry.token);
+            request = cluster.send(A, StoreRequest::Next(token));
+        }
+    }
+    assert!(token.unwrap().offset.0 > cluster.end(A) - 10, "{token:?}");
+}
