@@ -1,5 +1,6 @@
 //! Replicates SQLite databases with `quorate::store::States`: three nodes in one process store
-//! notes, restore them from a backup, and go on without their leader. The ledger shows the same API in separate processes.
+//! notes, restore them from a backup, and go on without their leader. The ledger shows the same API
+//! in separate processes.
 
 mod notes;
 
