@@ -1,9 +1,10 @@
 //! Controllers with changing voters, on disks and a network that a test can disturb.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
 use std::time::Duration;
 
-use quorate_controller::manager::{Manager, Tx, encode_request};
+use quorate_controller::manager::{Manager, Tx, decode_response, encode_request};
 use quorate_controller::{
     ApiError, ControllerCommand, ControllerConfig, Plugins, QuorumController, RaftController,
     RaftControllerConfig, RaftControllerError, RaftControllerOutput, RecoveryError, RecoveryReport,
@@ -11,14 +12,15 @@ use quorate_controller::{
 };
 use quorate_metadata::Table;
 use quorate_protocol::messages::{Request, Response};
-use quorate_raft::rpc::{FetchResult, PeerResponse};
+use quorate_raft::rpc::{self, FetchResult, PeerResponse};
 use quorate_raft::{
     Config, Destination, DiskOp, OutboundId, RaftInput, RaftOutput, RequestId, StorageIdentity,
     StoredRaft,
 };
-use quorate_types::{Endpoint, MonoTime, NodeId, ReplicaKey, Rng, Voter, WallTime};
+use quorate_types::{Endpoint, Epoch, MonoTime, NodeId, ReplicaKey, Rng, Voter, WallTime};
 
-use crate::disk::{Disk, NO_POWER};
+use crate::disk::{Disk, NO_POWER, SYNC_FAILED};
+use crate::invariants::{Checks, Disks, Invariants};
 
 /// The ids that a node can have. Each of them is a bootstrap server.
 pub const NODES: [NodeId; 5] = [NodeId(1), NodeId(2), NodeId(3), NodeId(4), NodeId(5)];
@@ -52,6 +54,7 @@ pub struct Node {
     pub controller: RaftController<Option<u64>>,
     /// The calls that have no response yet.
     pub pending_calls: BTreeSet<u64>,
+    pub checks: Checks,
 }
 
 enum Message {
@@ -68,7 +71,7 @@ pub struct Cluster {
     pub now: MonoTime,
     pub config: ControllerConfig,
     pub limits: RaftControllerConfig,
-    pub disks: BTreeMap<NodeId, (ReplicaKey, Disk)>,
+    pub disks: Disks,
     pub nodes: BTreeMap<NodeId, Node>,
 
     /// Whether messages are lost, duplicated and reordered.
@@ -81,9 +84,14 @@ pub struct Cluster {
     messages: BTreeMap<(MonoTime, u64), (Address, Message)>,
     sent_count: u64,
     callers: Vec<(Address, OutboundId)>,
+    /// The places in `callers` of the requests for a binding vote.
+    vote_requests: BTreeSet<u64>,
 
     pub responses: BTreeMap<u64, Option<Response>>,
     pub installed_snapshots: usize,
+    pub failed_syncs: usize,
+    /// `None` in the tests that damage a node on purpose.
+    pub invariants: Option<Invariants>,
 }
 
 impl Cluster {
@@ -104,8 +112,11 @@ impl Cluster {
             messages: BTreeMap::new(),
             sent_count: 0,
             callers: Vec::new(),
+            vote_requests: BTreeSet::new(),
             responses: BTreeMap::new(),
             installed_snapshots: 0,
+            failed_syncs: 0,
+            invariants: None,
         };
 
         let identities = [1, 2, 3].map(|id| cluster.new_identity(NodeId(id)));
@@ -141,6 +152,7 @@ impl Cluster {
         self.nodes.clear();
         self.disks.clear();
         self.isolated.clear();
+        self.invariants.iter_mut().for_each(|old| *old = Invariants::default());
         self.id = report.identity.cluster_id.clone();
         self.install_disk(&report.identity, disk);
         self.format_node(NodeId(2));
@@ -173,7 +185,8 @@ impl Cluster {
 
             let controller = QuorumController::new(&self.id, self.config.clone());
             let controller = RaftController::new(controller, self.limits.clone(), self.rng.fork());
-            self.nodes.insert(id, Node { raft, controller, pending_calls: BTreeSet::new() });
+            let (pending_calls, checks) = Default::default();
+            self.nodes.insert(id, Node { raft, controller, pending_calls, checks });
             started.push(id);
         }
 
@@ -244,15 +257,27 @@ impl Cluster {
         match self.run_node(&mut node) {
             Ok(()) => drop(self.nodes.insert(id, node)),
             Err(error) if error.to_string().ends_with(NO_POWER) => {}
+            Err(error) if error.to_string().ends_with(SYNC_FAILED) => {
+                self.failed_syncs += 1;
+                if node.raft.poll(self.now).is_ok() {
+                    return Err(format!("node {id} goes on after a failed sync"));
+                }
+            }
             Err(error) => return Err(format!("node {id} has stopped: {error}")),
         }
         Ok(())
     }
 
-    fn run_node(&mut self, node: &mut Node) -> Result<(), RaftControllerError> {
+    fn run_node(&mut self, node: &mut Node) -> Result<(), Box<dyn Error>> {
         let from = node.raft.identity().replica_key();
         while let Some(output) = node.raft.poll(self.now)? {
             node.controller.on_raft_output(&output);
+            if let Some((epoch, candidate)) = self.vote_in(&output)
+                && let Some(invariants) = &mut self.invariants
+            {
+                invariants.on_vote(node, &self.disks, epoch, candidate)?;
+            }
+
             match output {
                 RaftOutput::SendRequest { call, to, body, .. } => {
                     let to = self.address(match to {
@@ -262,6 +287,9 @@ impl Cluster {
                     for delay in self.delays(from, to) {
                         let request = RequestId(self.callers.len() as u64);
                         self.callers.push((from, call));
+                        if matches!(&body, rpc::Request::Vote(vote) if !vote.pre_vote) {
+                            self.vote_requests.insert(request.0);
+                        }
                         let input = RaftInput::Request { from: request, body: body.clone() };
                         self.send(to, delay, Message::Raft(input));
                     }
@@ -283,12 +311,20 @@ impl Cluster {
             }
         }
 
+        self.invariants.iter_mut().try_for_each(|all| all.check_log(node, &self.disks))?;
         node.controller.process(self.now, WallTime(0), &mut node.raft)?;
+        self.invariants.iter_mut().try_for_each(|all| all.check_image(node))?;
 
         while let Some(output) = node.controller.poll() {
             match output {
                 RaftControllerOutput::Response { reply_to: Some(call), response } => {
                     assert!(node.pending_calls.remove(&call), "a second response");
+                    if let Some(Response::CallManager(result)) = &response
+                        && self.invariants.is_some()
+                        && decode_response::<Store>(result.clone()).is_ok()
+                    {
+                        Invariants::on_acknowledged(node, call)?;
+                    }
                     self.responses.insert(call, response);
                 }
                 RaftControllerOutput::SendToLeader { leader, request } => {
@@ -299,12 +335,27 @@ impl Cluster {
                 }
                 RaftControllerOutput::Job(job) => job.run(),
                 RaftControllerOutput::Error(error) => {
-                    return Err(RaftControllerError::Engine(Box::new(error)));
+                    return Err(RaftControllerError::Engine(Box::new(error)).into());
                 }
                 _ => {}
             }
         }
         Ok(())
+    }
+
+    /// The epoch and the candidate, if the output sends a binding vote.
+    fn vote_in(&self, output: &RaftOutput<Vec<u8>>) -> Option<(Epoch, NodeId)> {
+        match output {
+            RaftOutput::SendRequest { body: rpc::Request::Vote(vote), .. } if !vote.pre_vote => {
+                Some((vote.epoch, vote.candidate.id))
+            }
+            RaftOutput::SendResponse { to, body: rpc::Response::Vote(vote) }
+                if vote.granted && self.vote_requests.contains(&to.0) =>
+            {
+                Some((vote.leadership.epoch, self.callers[to.0 as usize].0.id))
+            }
+            _ => None,
+        }
     }
 
     fn address(&self, id: NodeId) -> Option<Address> {

@@ -1,4 +1,5 @@
 //! A storage whose power can fail at any write, and which then loses any of its unsynced parts.
+//! A sync can also fail once, and lose all of them.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -8,6 +9,7 @@ use quorate_raft::{MemoryRaftStorage, RaftBatch, RaftStorage};
 use quorate_types::{Offset, Rng};
 
 pub const NO_POWER: &str = "no power";
+pub const SYNC_FAILED: &str = "the sync has lost its data";
 
 const ELECTION: usize = 0;
 const SNAPSHOT: usize = 1;
@@ -20,6 +22,7 @@ pub struct DiskState {
     written: [MemoryRaftStorage; 3],
     durable: [MemoryRaftStorage; 3],
     pub writes_until_failure: Option<u64>,
+    pub fails_next_sync: bool,
     /// The defect that the test must find.
     pub skips_syncs: bool,
 }
@@ -31,7 +34,7 @@ pub struct Disk(pub Rc<RefCell<DiskState>>);
 impl Disk {
     pub fn restore_power(&self, rng: &mut Rng) {
         let mut state = self.0.borrow_mut();
-        state.writes_until_failure = None;
+        (state.writes_until_failure, state.fails_next_sync) = (None, false);
 
         // Without syncs, parts of different ages would hide the lost records behind a refused
         // start.
@@ -40,6 +43,18 @@ impl Disk {
                 state.written[part] = state.durable[part].clone();
             }
         }
+    }
+
+    /// A copy without the unsynced parts.
+    pub fn after_power_failure(&self) -> Disk {
+        let durable = self.0.borrow().durable.clone();
+        let state = DiskState { written: durable.clone(), durable, ..DiskState::default() };
+        Disk(Rc::new(RefCell::new(state)))
+    }
+
+    pub fn has_durably(&self, batch: &RaftBatch<Vec<u8>>) -> bool {
+        let Ok(stored) = self.0.borrow_mut().durable[LOG].read_batch(batch.base);
+        stored.as_ref() == Some(batch)
     }
 
     /// All that was written, synced or not.
@@ -108,6 +123,10 @@ impl RaftStorage for Disk {
         self.write(LOG, |part| part.sync())?;
 
         let mut state = self.0.borrow_mut();
+        if std::mem::take(&mut state.fails_next_sync) {
+            state.written = state.durable.clone();
+            return Err(SYNC_FAILED);
+        }
         if !state.skips_syncs {
             state.durable = state.written.clone();
         }

@@ -1,6 +1,8 @@
-//! Random crashes, network faults, voter changes and replaced disks, while clients write.
+//! Random power failures, failing syncs, network faults, voter changes and replaced disks, while
+//! clients write.
 //!
-//! - No node stops, except for a power failure, and each node starts again from its disk.
+//! - [The invariants of Raft](crate::invariants) hold after each step.
+//! - No node stops, except for a failure of its disk, and each node starts again from its disk.
 //! - The active controller has every value that was acknowledged before it became active.
 //! - Each request has exactly one response, unless its node crashes.
 //! - After the faults, all nodes are registered voters with equal images.
@@ -22,6 +24,7 @@ use quorate_raft::{RaftInput, RaftStorageError, RequestId, StoredRaft};
 use quorate_types::{Epoch, ErrorCode, NodeId, ReplicaKey};
 
 use crate::cluster::{Checked, Cluster, NODES, Node, Store, VALUES, put_request, raft_config};
+use crate::invariants::Invariants;
 use crate::{add_broker, call, create_topic, error_codes, heartbeat, registration, standby};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -35,9 +38,12 @@ fn no_acknowledged_request_is_lost_under_random_faults() {
 }
 
 #[test]
-#[ignore = "slow, so CI runs it"]
-fn slow_no_acknowledged_request_is_lost_with_more_seeds() {
-    run_seeds(6..60);
+#[ignore = "long"]
+fn long_no_acknowledged_request_is_lost_in_thousands_of_histories() {
+    std::thread::scope(|scope| {
+        scope.spawn(|| run_seeds(6..1000));
+        run_seeds(1000..2000);
+    });
 }
 
 #[test]
@@ -47,7 +53,7 @@ fn the_test_finds_a_storage_that_skips_its_syncs() {
         test.skips_syncs = true;
         test.run(2 * FAULTS_PER_SEED).expect_err("the defect has gone unnoticed")
     });
-    assert!(failures.iter().any(|failure| failure.contains("is lost")), "{failures:?}");
+    assert!(failures.iter().all(|failure| failure.contains("not durable")), "{failures:?}");
 }
 
 fn run_seeds(seeds: Range<u64>) {
@@ -65,11 +71,20 @@ fn run_seeds(seeds: Range<u64>) {
         counts = test.counts;
         counts.acknowledged += test.acknowledged.len();
         counts.installed_snapshots += test.cluster.installed_snapshots;
+        counts.failed_syncs += test.cluster.failed_syncs;
     }
 
     println!("{counts:?}");
-    let Counts { acknowledged, installed_snapshots, crashes, replaced, added, removed } = counts;
-    let all = [acknowledged, installed_snapshots, crashes, replaced, added, removed];
+    let Counts {
+        acknowledged,
+        installed_snapshots,
+        crashes,
+        failed_syncs,
+        replaced,
+        added,
+        removed,
+    } = counts;
+    let all = [acknowledged, installed_snapshots, crashes, failed_syncs, replaced, added, removed];
     assert!(all.iter().all(|count| *count >= 3), "an event is too rare: {counts:?}");
 }
 
@@ -78,6 +93,7 @@ struct Counts {
     acknowledged: usize,
     installed_snapshots: usize,
     crashes: usize,
+    failed_syncs: usize,
     replaced: usize,
     added: usize,
     removed: usize,
@@ -101,6 +117,7 @@ impl FaultTest {
     fn new(seed: u64) -> FaultTest {
         let mut cluster = Cluster::format(seed);
         cluster.limits.max_bytes_between_snapshots = 1_000;
+        cluster.invariants = Some(Invariants::default());
         FaultTest {
             cluster,
             skips_syncs: false,
@@ -232,7 +249,8 @@ impl FaultTest {
         let leader = cluster.active().unwrap_or(any);
         let target = if cluster.rng.one_in(2) { leader } else { any };
 
-        match cluster.rng.below(10) {
+        match cluster.rng.below(11) {
+            10 => cluster.disks[&target].1.0.borrow_mut().fails_next_sync = true,
             0..=1 => drop(cluster.isolated.insert(target)),
             2..=3 => self.cut_power(&[target]),
             4 => self.cut_power(&ids),
@@ -276,6 +294,7 @@ impl FaultTest {
         // A node that has not written since its power was cut crashes now.
         let Cluster { nodes, disks, .. } = &mut self.cluster;
         let has_power = |id: &NodeId| disks[id].1.0.borrow().writes_until_failure.is_none();
+        disks.values().for_each(|(_, disk)| disk.0.borrow_mut().fails_next_sync = false);
         nodes.retain(|id, _| has_power(id));
         self.start_nodes()
     }

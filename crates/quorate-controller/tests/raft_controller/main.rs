@@ -5,6 +5,7 @@ mod cluster;
 mod disk;
 mod extension;
 mod faults;
+mod invariants;
 mod recovery;
 
 use std::time::Duration;
