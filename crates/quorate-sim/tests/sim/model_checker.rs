@@ -31,6 +31,12 @@ fn the_smallest_scopes_violate_no_invariant() {
 }
 
 #[test]
+fn a_lost_message_and_a_voter_change_among_three_voters_violate_no_invariant() {
+    assert!(check("voters=3 settled epochs=1 appends=1 losses=1").commits > 0);
+    assert!(check("voters=3 dynamic settled epochs=1 voter-changes=1").voter_changes > 0);
+}
+
+#[test]
 #[ignore = "slow, so CI runs it"]
 fn slow_elections_timeouts_and_crashes_violate_no_invariant() {
     for scope in [
