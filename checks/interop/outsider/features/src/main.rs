@@ -1,17 +1,7 @@
-//! Names what the documentation of `quorate` promises for each feature. `run` extracts the two
-//! examples of the README.
+//! Names what the documentation of `quorate` promises for each feature.
 #![allow(unused)]
 
 use quorate::controller::RaftController;
-
-fn readme_controller() {
-    include!("readme_1.rs")
-}
-
-#[cfg(feature = "proptest")]
-fn readme_placer() {
-    include!("readme_2.rs")
-}
 
 #[cfg(feature = "conformance")]
 mod conformance {
