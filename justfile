@@ -58,7 +58,7 @@ mutation-sample crate sample="0":
 mutation-of-change crate base="main":
     mkdir -p target && git diff --merge-base "$2" >target/change.diff && cargo mutants --package "$1" --in-diff target/change.diff
 
-# Fuzz `log`, `rpc`, `sasl` or `settings`. It needs cargo-fuzz and a nightly toolchain.
+# Fuzz a target in checks/fuzz/targets. It needs cargo-fuzz and a nightly toolchain.
 fuzz target seconds="60":
     checks/fuzz/run "$1" "$2"
 

@@ -323,9 +323,8 @@ fn types_and_functions_in_pages_exist() {
 
 #[test]
 fn rustdoc_finds_each_of_kafkas_classes_on_the_type_that_the_table_names() {
-    let page = tree::read(&tree::root().join("crates/README.md"));
-    let (_, table) = page.split_once("## Kafka's classes").expect("the page has that section");
-    let rows: Vec<&str> = table.lines().filter(|line| line.starts_with("| `")).collect();
+    let page = tree::read(&tree::root().join("docs/kafka-classes.md"));
+    let rows: Vec<&str> = page.lines().filter(|line| line.starts_with("| `")).collect();
     assert!(rows.len() > 20, "only {} rows were found", rows.len());
 
     for row in rows {

@@ -171,7 +171,7 @@ impl Connections {
             self.check_destination(hello.leader, &hello.cluster_id)?;
             self.authorize(hello.follower, stream.subject.as_deref(), stream.ip)?;
             if hello.has_states != self.has_states {
-                let text = "only one of the two nodes has states; give each kind its own cluster";
+                let text = "only one of the two nodes has states; give the two kinds different topics, with placement rules";
                 return Err(io::Error::other(text));
             }
             Ok(Caller::Follower(hello.follower))

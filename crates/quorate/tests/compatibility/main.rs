@@ -1,4 +1,4 @@
-//! `deploy/apis.md` lists the APIs that controllers and brokers support.
+//! `docs/apis.md` lists the APIs that controllers and brokers support.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -190,7 +190,7 @@ fn the_listed_apis_are_supported() {
             "the table has one column for the versions of API {key}"
         );
     }
-    let listed = parse_api_table(include_str!("../../../../deploy/apis.md"));
+    let listed = parse_api_table(include_str!("../../../../docs/apis.md"));
     let expected = expected_rows(&controller, &broker);
     let rows = |table: &[[String; 4]]| -> BTreeSet<String> {
         let row = |row: &[String; 4]| format!("| {} |", row.join(" | "));
@@ -202,7 +202,7 @@ fn the_listed_apis_are_supported() {
     let missing: Vec<&str> = expected.difference(&listed).map(String::as_str).collect();
     assert!(
         wrong.is_empty() && missing.is_empty(),
-        "\ndeploy/apis.md contains wrong rows:\n{}\nand lacks these:\n{}",
+        "\ndocs/apis.md contains wrong rows:\n{}\nand lacks these:\n{}",
         wrong.join("\n"),
         missing.join("\n")
     );
