@@ -124,7 +124,7 @@ class StoreCluster:
 
         argv = [*self.command, "controller", self.home / "controller"]
         self.controller = self._server("controller", argv, with_faults(CONTROLLER) if can_be_sick else None)
-        self.nodes = []
+        self.nodes: list[procs.Server] = []
         for node_id, address in zip(node_ids, self.addresses):
             own = with_faults(node_id) if can_be_sick else environment
             peers = f"127.0.0.1:{self.peer_ports[node_id]}"

@@ -81,7 +81,9 @@ def jetstream(parent: pathlib.Path, *flags: str) -> Iterator[Peer]:
     home, server = pathlib.Path(tempfile.mkdtemp(dir=parent)), build("github.com/nats-io/nats-server/v2", "nats-server")
     addresses, routes = ([free_address() for _ in range(3)] for _ in range(2))
     control = free_address()
-    commands: list[Sequence[object]] = [[build(".", "log_peers"), f"-control={control}", *flags, "jetstream", addresses[0]]]
+    commands: list[Sequence[object]] = [
+        [build(".", "log_peers"), f"-control={control}", *flags, "jetstream", addresses[0]]
+    ]
     for node, (address, route) in enumerate(zip(addresses, routes), 1):
         settings = home / f"{node}.conf"
         settings.write_text(
